@@ -192,7 +192,7 @@ fn detect(runner: &Runner, bug: Bug, strategy: &Strategy, options: &Options) -> 
     };
     while detection.caught_by.is_none() && detection.seconds < options.seconds {
         let seed = first + detection.runs;
-        let folder = runs_dir()?.join(format!("planted-{bug}-{seed}"));
+        let folder = runs_dir().join(format!("planted-{bug}-{seed}"));
         detection.runs += 1;
         match runner.run(&RunSpec { scenario, injected_bug: Some(bug), seed, seconds: strategy.seconds, folder }) {
             Ok((journal, _)) if !journal.unsupported_faults.is_empty() => {

@@ -189,7 +189,7 @@ fn run_one(run: &RunOptions) -> Result<ExitCode, String> {
     let seed = run.seed.unwrap_or_else(default_seed);
     let folder = match &run.out {
         Some(folder) => folder.clone(),
-        None => runs_dir()?.join(format!("{}-{seed}", scenario.name)),
+        None => runs_dir().join(format!("{}-{seed}", scenario.name)),
     };
     let spec = RunSpec { scenario: *scenario, injected_bug: None, seed, seconds: run.seconds, folder };
     Ok(run_all(prepare_scenarios(scenario.name)?.as_ref(), &[spec]).into())
@@ -204,7 +204,7 @@ fn measure(options: &wan_benchmark::Options) -> Result<ExitCode, String> {
 
 /// Runs the scenarios that `options` select.
 fn smoke(options: &smoke::Options) -> Result<ExitCode, String> {
-    let (runs, seed) = (runs_dir()?, options.seed.unwrap_or_else(default_seed));
+    let (runs, seed) = (runs_dir(), options.seed.unwrap_or_else(default_seed));
     let (selected, left_out) = options.select();
     let runner = prepare_scenarios("smoke")?;
     let names = |scenarios: &[&Scenario]| scenarios.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");

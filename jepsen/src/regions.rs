@@ -88,7 +88,7 @@ impl Regions {
     }
 
     pub(crate) fn create_for(host: &Host, scenario: Scenario, path: Path) -> Result<Regions, String> {
-        let logs = runs_dir()?.join(format!("links-{}", std::process::id()));
+        let logs = runs_dir().join(format!("links-{}", std::process::id()));
         std::fs::create_dir_all(&logs).map_err(|error| format!("{}: {error}", logs.display()))?;
         let recorder = JournalWriter::start(Journal { scenario: "links".to_owned(), ..Journal::default() });
         // An edge site reaches the registry through the simulated network.

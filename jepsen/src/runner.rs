@@ -1,7 +1,7 @@
 //! Prepares the host, runs scenarios on it one after another, and prints their results.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use test_support::skip::Requirement;
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,9 +15,8 @@ use crate::testbed::Host;
 use crate::{report, skip};
 
 /// The default parent directory of all runs: `jepsen` in cargo's target directory.
-pub(crate) fn runs_dir() -> Result<PathBuf, String> {
-    let executable = std::env::current_exe().map_err(|error| error.to_string())?;
-    Ok(executable.ancestors().nth(2).unwrap_or(Path::new(".")).join("jepsen"))
+pub(crate) fn runs_dir() -> PathBuf {
+    tests::binaries::target_directory().join("jepsen")
 }
 
 pub(crate) fn default_seed() -> u64 {

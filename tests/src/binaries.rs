@@ -87,11 +87,12 @@ struct BuildDirs {
 
 impl BuildDirs {
     fn current() -> BuildDirs {
-        // Test executables are in <target>/<profile>/deps, and other executables in <target>/<profile>.
+        // Test executables are in <target>/<profile>/build/<package>/<hash>/out, and others in <target>/<profile>.
         let executable = std::env::current_exe().expect("the executable has a path");
         let folder = executable.parent().expect("the executable has a parent directory");
-        let is_test = folder.ends_with("deps");
-        let profile = if is_test { folder.parent().expect("deps is inside a profile directory") } else { folder };
+        let is_test = folder.ends_with("out");
+        let profile =
+            if is_test { folder.ancestors().nth(4).expect("a test is inside a profile directory") } else { folder };
         let target = profile.parent().expect("the profile is inside the target directory");
         let is_built = !is_test && std::env::var_os("CARGO").is_none();
         BuildDirs { profile: profile.to_owned(), target: target.to_owned(), is_built }

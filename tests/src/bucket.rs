@@ -64,9 +64,7 @@ pub struct MinioServer {
 /// Finds MinIO: in `LONGSHORE_TEST_MINIO`, where `.ci/install-tools` puts it, or in `PATH`.
 pub fn find_minio() -> Option<PathBuf> {
     let named = std::env::var_os(MINIO_VARIABLE).map(PathBuf::from);
-    // A program is two levels below the target directory, and a test program three.
-    let executable = std::env::current_exe().unwrap_or_default();
-    let installed = executable.ancestors().skip(2).take(2).map(|target| target.join("tools/bin"));
+    let installed = std::iter::once(crate::binaries::target_directory().join("tools/bin"));
     let paths = std::env::var_os("PATH").unwrap_or_default();
     let folders = installed.chain(std::env::split_paths(&paths));
     named.or_else(|| folders.map(|folder| folder.join("minio")).find(|file| file.is_file()))

@@ -345,7 +345,7 @@ impl Client {
         }
         for (name, value) in &spec.headers {
             let name = http::HeaderName::from_bytes(name.as_bytes()).expect("a valid header name");
-            headers.append(name, HeaderValue::from_str(value).expect("a valid header value"));
+            headers.append(name, HeaderValue::from_bytes(value.as_bytes()).expect("a valid header value"));
         }
         let request = request.body(body).map_err(|error| SendError::NotSent(error.to_string()))?;
         let exchange = async {

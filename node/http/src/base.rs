@@ -15,7 +15,7 @@ pub(super) fn show() -> Response<Body> {
 /// Redirects `/v2` to `/v2/`. The query is kept, because mirror clients use it to name the upstream registry.
 pub(super) fn redirect(query: Option<&str>) -> Response<Body> {
     let query = query.filter(|query| query.len() <= QUERY_BYTES_MAX);
-    let target = query.and_then(|query| HeaderValue::from_str(&format!("/v2/?{query}")).ok());
+    let target = query.and_then(|query| HeaderValue::try_from(format!("/v2/?{query}").into_bytes()).ok());
     let target = target.unwrap_or(HeaderValue::from_static("/v2/"));
     (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, target), (header::CONTENT_LENGTH, 0.into())]).into_response()
 }
@@ -31,5 +31,6 @@ mod tests {
             (target(None), target(Some("ns=docker.io"))),
             ("/v2/".parse().unwrap(), "/v2/?ns=docker.io".parse().unwrap())
         );
+        assert_eq!(target(Some("ns=é")).as_bytes(), "/v2/?ns=é".as_bytes());
     }
 }

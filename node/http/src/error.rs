@@ -272,7 +272,7 @@ impl ApiError {
 
     /// Sets or replaces a header. An invalid value is ignored.
     pub(super) fn with_header(mut self, name: HeaderName, value: &str) -> Self {
-        if let Ok(value) = HeaderValue::from_str(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             self.headers.retain(|(set, _)| *set != name);
             self.headers.push((name, value));
         }

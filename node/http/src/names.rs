@@ -88,7 +88,7 @@ impl Mapping {
             )
         });
         for (name, text) in [(header::LINK, &link), (header_names::NAMESPACE, &self.ns)] {
-            if let Some(value) = text.as_ref().and_then(|text| HeaderValue::from_str(text).ok()) {
+            if let Some(value) = text.as_ref().and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
                 headers.insert(name, value);
             }
         }

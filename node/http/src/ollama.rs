@@ -41,7 +41,7 @@ pub(super) fn adapt_response(parts: &Parts, response: &mut Response<Body>) {
         }
         _ => None,
     };
-    if let Some(location) = location.and_then(|text| HeaderValue::try_from(text).ok()) {
+    if let Some(location) = location.and_then(|text| HeaderValue::try_from(text.into_bytes()).ok()) {
         response.headers_mut().insert(header::LOCATION, location);
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }

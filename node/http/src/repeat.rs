@@ -35,7 +35,7 @@ pub(super) fn redirect(parts: &Parts) -> Option<Response<Body>> {
     let counter = is_possible(parts).then(|| format!("{PARAMETER}{}", count(parts) + 1))?;
     let query = parameters(parts).filter(|pair| !pair.starts_with(PARAMETER)).chain([counter.as_str()]).join("&");
     let response = Response::builder().status(StatusCode::TEMPORARY_REDIRECT).header(header::CONTENT_LENGTH, 0);
-    response.header(header::LOCATION, format!("{}?{query}", parts.uri.path())).body(Body::empty()).ok()
+    response.header(header::LOCATION, format!("{}?{query}", parts.uri.path()).into_bytes()).body(Body::empty()).ok()
 }
 
 #[cfg(test)]

@@ -228,7 +228,7 @@ impl HttpResponse {
     }
 
     pub(super) fn with(mut self, name: &'static str, value: &str) -> HttpResponse {
-        self.headers.insert(name, HeaderValue::from_str(value).expect("a valid header value"));
+        self.headers.insert(name, HeaderValue::from_bytes(value.as_bytes()).expect("a valid header value"));
         self
     }
 

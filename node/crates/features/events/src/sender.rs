@@ -91,7 +91,7 @@ fn cluster_addresses(view: &View) -> Result<Vec<String>, view::Error> {
 
 fn header_map(pairs: &[(String, String)]) -> Result<HeaderMap, String> {
     let parse_header = |(name, value): &(String, String)| {
-        let parsed = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        let parsed = HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
         parsed.ok_or_else(|| "a header contains characters that HTTP does not allow".to_owned())
     };
     pairs.iter().map(parse_header).collect()
@@ -180,4 +180,16 @@ fn classify_error(error: &WebError) -> DeliveryOutcome {
     let lookup = cause.and_then(|cause| cause.get_ref()?.downcast_ref::<ProxyLookupError>());
     let without_cli = lookup.map(|lookup| format!("{}; ask an operator", lookup.0));
     DeliveryOutcome { without_cli, ..DeliveryOutcome::failed(status, error) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::header_map;
+
+    #[test]
+    fn header_value_may_have_any_text_but_a_line_break() {
+        let parse = |value: &str| header_map(&[("x-team".to_owned(), value.to_owned())]);
+        assert_eq!(parse("café").unwrap()["x-team"].as_bytes(), "café".as_bytes());
+        assert!(parse("a\r\nb: c").is_err());
+    }
 }

@@ -176,7 +176,7 @@ impl Transport {
             head = head.header("via", &self.via);
         }
         if let Some(credential) = request.credential.as_ref().filter(|_| !is_foreign) {
-            let mut value = HeaderValue::try_from(&credential.value)?;
+            let mut value = HeaderValue::from_bytes(credential.value.as_bytes())?;
             value.set_sensitive(true);
             head = head.header(credential.header, value);
         }

@@ -48,7 +48,7 @@ pub fn error_response(error: Error) -> Response<Body> {
 }
 
 pub(crate) fn set_header(response: &mut Response<Body>, name: &'static str, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         response.headers_mut().insert(name, value);
     }
 }

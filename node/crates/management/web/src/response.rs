@@ -37,7 +37,7 @@ pub(crate) fn html(status: StatusCode, document: Html) -> Response<Body> {
 
 pub(crate) fn redirect(location: &str) -> Response<Body> {
     let mut response = with_type(StatusCode::SEE_OTHER, "text/plain", Body::empty());
-    let location = HeaderValue::from_str(location).unwrap_or(HeaderValue::from_static("/console"));
+    let location = HeaderValue::from_bytes(location.as_bytes()).unwrap_or(HeaderValue::from_static("/console"));
     response.headers_mut().insert(header::LOCATION, location);
     response
 }

@@ -1,10 +1,10 @@
 //! Builds, installs, finds and runs the programs that the benchmarks need.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tests::binaries::{remove_package_variables, repository};
+use tests::binaries::{remove_package_variables, repository, target_directory};
 use tests::bucket::find_minio;
 use tokio::process::Command;
 
@@ -84,12 +84,6 @@ fn locate(name: &str) -> Option<PathBuf> {
     // Debian installs nginx outside the PATH of ordinary users.
     let directories = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
     directories.map(|directory| directory.join(name)).find(|file| file.is_file())
-}
-
-/// This program is `<target>/<profile>/benchmark`.
-fn target_directory() -> PathBuf {
-    let executable = std::env::current_exe().unwrap_or_default();
-    executable.ancestors().nth(2).map_or_else(|| repository().join("target"), Path::to_owned)
 }
 
 /// Runs `cargo dist`, and returns the directory of the programs.

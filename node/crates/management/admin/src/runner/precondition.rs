@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     fn if_match(line: &str) -> Precondition {
-        Precondition::from_headers(&HeaderMap::from_iter([(header::IF_MATCH, line.parse().unwrap())]))
+        Precondition::from_headers(&HeaderMap::from_iter([(header::IF_MATCH, line.as_bytes().try_into().unwrap())]))
     }
 
     #[test]
