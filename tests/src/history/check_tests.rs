@@ -600,3 +600,17 @@ fn upload_may_report_revision_of_later_write() {
     history.add(read(ReadTarget::HeadBlob("new".into())), success(200, 7));
     history.assert_consistent();
 }
+
+/// The read is the first response that needs the upload, but the refusal needs it earlier.
+#[test]
+fn unknown_upload_may_precede_a_refusal_that_ends_after_a_read() {
+    let mut history = HistoryBuilder::default();
+    history.add(push("c1"), success(201, 1));
+    history.add_unknown(push("layer"));
+    history.add_concurrent([
+        (put("m3", &["a"]), Reply(400, None, ResponseDetail::Missing(names(&["c2"])))),
+        (push("c2"), success(201, 5)),
+        (read(ReadTarget::HeadBlob("layer".into())), Reply(200, Some(7), ResponseDetail::Nothing)),
+    ]);
+    history.assert_consistent();
+}

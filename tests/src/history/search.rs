@@ -275,10 +275,15 @@ impl<'a> Search<'a> {
     /// revision, and may come from a state that had this write but not yet other writes that affect it.
     fn candidate_revisions(&self, write: usize, first: &Violation) -> Vec<u64> {
         let lower_bound = self.bounds.lower_bound[write];
-        let violating = &self.events[first.event];
-        let is_refusal =
-            violating.response().is_some_and(|response| matches!(response.detail, ResponseDetail::Missing(_)));
-        let validated_since = if is_refusal { self.bounds.lower_bound[first.event] } else { u64::MAX };
+        let conflicts_with =
+            |index: usize, event: &Event| conflicts(self.contents, &self.events[index].request, &event.request);
+        let is_affected_refusal = |index: &usize| {
+            let event = &self.events[*index];
+            event.response().is_some_and(|response| matches!(response.detail, ResponseDetail::Missing(_)))
+                && self.bounds.upper_bound[*index] >= first.at
+                && conflicts_with(write, event)
+        };
+        let refusals: Vec<usize> = (0..self.events.len()).filter(is_affected_refusal).collect();
         let mut latest = first.at.min(self.newest + 1);
         while self.claimed.contains(&latest) {
             latest -= 1;
@@ -286,12 +291,10 @@ impl<'a> Search<'a> {
         let mut revisions = BTreeSet::from([latest]);
         for event in self.events {
             let Some(revision) = event.revision().filter(|revision| *revision < latest) else { continue };
-            let is_other = revision > validated_since
-                && is_acknowledged_write(event)
-                && conflicts(self.contents, &event.request, &violating.request);
-            if revision >= lower_bound
-                && (is_other || conflicts(self.contents, &self.events[write].request, &event.request))
-            {
+            let affects =
+                |refusal: &usize| revision > self.bounds.lower_bound[*refusal] && conflicts_with(*refusal, event);
+            let is_other = is_acknowledged_write(event) && refusals.iter().any(affects);
+            if revision >= lower_bound && (is_other || conflicts_with(write, event)) {
                 let mut before = revision;
                 while self.claimed.contains(&before) {
                     before -= 1;
