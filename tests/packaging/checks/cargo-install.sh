@@ -4,8 +4,8 @@
 
 repository=$PWD
 cd "$SCRATCH"
-CARGO_INCREMENTAL=0 cargo install --locked --git "file://$repository" node cluster-cli \
-  --debug --root installed --target-dir "$TOOLS/cargo-install"
+# With a target directory from an earlier run, cargo would install the programs of that run's commit.
+cargo install --locked --git "file://$repository" node cluster-cli --debug --root installed --target-dir target
 PATH=$SCRATCH/installed/bin:$PATH
 [ "$(cd installed/bin && echo *)" = 'cluster-cli docker-credential-longshore longshore-node' ]
 longshore-node --version | grep "$(git -C "$repository" rev-parse --short=12 HEAD)"
