@@ -3,14 +3,16 @@
 use std::ffi::c_long;
 
 use libmimalloc_sys::{
-    mi_collect, mi_option_page_full_retain, mi_option_page_reclaim_on_free, mi_option_purge_delay,
-    mi_option_set_default, mi_option_t,
+    mi_collect, mi_option_arena_purge_mult, mi_option_page_full_retain, mi_option_page_reclaim_on_free,
+    mi_option_purge_delay, mi_option_set_default, mi_option_t,
 };
 pub use mimalloc::MiMalloc;
 
-const DEFAULTS: [(mi_option_t, c_long); 3] = [
+const DEFAULTS: [(mi_option_t, c_long); 4] = [
     // In milliseconds. Lets multi-megabyte manifest buffers be reused instead of being mapped again for each request.
     (mi_option_purge_delay, 2000),
+    // mimalloc multiplies that delay by this factor, which is 4 by default.
+    (mi_option_arena_purge_mult, 1),
     // Dozens of blocking threads each have their own pages, so none of them should retain spare ones.
     (mi_option_page_full_retain, 0),
     // For the same reason, a thread should not adopt pages that other threads abandoned.
@@ -54,11 +56,12 @@ mod tests {
             return println!("{:?}", DEFAULTS.map(|(option, _)| unsafe { libmimalloc_sys::mi_option_get(option) }));
         }
         for (variable, expected) in [
-            ("UNRELATED", "[2000, 0, -1]"),
-            ("MIMALLOC_PURGE_DELAY", "[7, 0, -1]"),
-            ("MIMALLOC_RESET_DELAY", "[7, 0, -1]"),
-            ("MIMALLOC_PAGE_FULL_RETAIN", "[2000, 7, -1]"),
-            ("MIMALLOC_PAGE_RECLAIM_ON_FREE", "[2000, 0, 7]"),
+            ("UNRELATED", "[2000, 1, 0, -1]"),
+            ("MIMALLOC_PURGE_DELAY", "[7, 1, 0, -1]"),
+            ("MIMALLOC_RESET_DELAY", "[7, 1, 0, -1]"),
+            ("MIMALLOC_ARENA_PURGE_MULT", "[2000, 7, 0, -1]"),
+            ("MIMALLOC_PAGE_FULL_RETAIN", "[2000, 1, 7, -1]"),
+            ("MIMALLOC_PAGE_RECLAIM_ON_FREE", "[2000, 1, 0, 7]"),
         ] {
             let mut child = Command::new(std::env::current_exe().unwrap());
             child.args(["each_variable_overrides", "--nocapture"]).env_clear().env(CHILD, "1").env(variable, "7");
