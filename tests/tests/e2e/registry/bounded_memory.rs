@@ -55,10 +55,10 @@ fn wan_options() -> Options {
     Options { profile: "wan", meshed: true, round_trip: Duration::from_millis(50), ..Options::default() }
 }
 
-async fn measure_large_blob(options: Options) -> Vec<u64> {
+async fn measure_large_blob(options: Options, mib: u64) -> Vec<u64> {
     let label = format!("one large blob, {}", options.profile);
     let seed = scale::seed("bounded memory");
-    let content = Content::new(seed, scale::scaled(160, 2048) * PIECE_BYTES);
+    let content = Content::new(seed, scale::scaled(mib, 2048) * PIECE_BYTES);
     let cluster = Cluster::start(3, options).await;
     // Warm up, because the first blob pages in code and fills caches.
     let first = Content::new(seed + 1, 2 * PIECE_BYTES);
@@ -77,7 +77,7 @@ async fn measure_large_blob(options: Options) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn large_blob_on_lan() {
-    assert_bounded(&measure_large_blob(Options::default()).await, "lan");
+    assert_bounded(&measure_large_blob(Options::default(), 160).await, "lan");
 }
 
 async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
@@ -219,5 +219,9 @@ async fn uploads_forwarded_over_slow_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn large_blob_on_wan() {
-    assert_bounded(&measure_large_blob(wan_options()).await, "wan");
+    // The origin only sends, and the next region of the chain also receives. The blob is twice the higher bound.
+    let rises = measure_large_blob(wan_options(), 352).await;
+    let sender_max = scale::ABOVE_IDLE_BYTES_MAX + LINK_WINDOW_BYTES_MAX;
+    assert_below(sender_max, &rises[..1], "the origin, wan");
+    assert_below(sender_max + LINK_RECEIVED_BYTES_MAX, &rises[1..], "a region of the chain, wan");
 }

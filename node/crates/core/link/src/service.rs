@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use boxed::boxed;
+use bytes::Bytes;
 use domain::NodeId;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -53,7 +54,10 @@ impl Link for Server {
     async fn carry(&self, request: Request<Streaming<Segment>>) -> Result<Response<Self::CarryStream>, Status> {
         let shared = self.0.clone();
         let acks = request.into_inner().map(move |segment| {
-            let inserted = shared.inbox.lock().insert(segment?, clock::now());
+            let mut segment = segment?;
+            // tonic decodes a message in a buffer of twice its length, but the inbox counts only the segment's bytes.
+            segment.data = Bytes::copy_from_slice(&segment.data);
+            let inserted = shared.inbox.lock().insert(segment, clock::now());
             inserted.map_err(|_| Status::resource_exhausted("too many streams are open"))
         });
         Ok(self.until_shutdown(acks.boxed()))
