@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::Value;
+use tests::binaries::binaries;
 use tests::cluster::{Cluster, NAMES, Options, WAIT_TIMEOUT};
 use tests::environment::isolate;
 use tests::image::Image;
@@ -27,6 +28,8 @@ const PAUSE_WHILE_JOINING: Duration = Duration::from_secs(2);
 const LEASE_LEVEL: u32 = 12;
 /// The first format level with several members in a region.
 const MEMBERS_LEVEL: u32 = 14;
+/// The format level of the newest release, to which an operator must be able to go back.
+const ROLLBACK_LEVEL: u32 = 18;
 const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#;
 /// The nodes 3 and 4 of the layout.
 const SIBLINGS: [Member; 2] = [Member::new("paris", "paris-2"), Member::new("paris", "paris-3")];
@@ -71,6 +74,24 @@ impl Load {
             if (0..3).all(is_done) { Ok(()) } else { Err(format!("{before:?} -> {now:?}")) }
         })
         .await;
+    }
+}
+
+/// The old release opens the files that this build has written, both after a stop and after a crash.
+async fn upgrade_and_roll_back(cluster: &mut Cluster, load: &Load, old_node: &Path) {
+    for should_crash in [false, true] {
+        for node in [&binaries().node, old_node] {
+            load.stopped.set(Some(0));
+            if should_crash {
+                cluster.kill(0);
+            } else {
+                cluster.stop(0).await;
+            }
+            cluster.regions[0].start_binary(node, &[]);
+            cluster.await_ready().await;
+            load.stopped.set(None);
+            load.await_progress().await;
+        }
     }
 }
 
@@ -171,7 +192,8 @@ async fn main() {
         std::process::exit(64);
     };
     let programs = PathBuf::from(programs);
-    let first_binary = Some(programs.join("longshore-node"));
+    let old_node = programs.join("longshore-node");
+    let first_binary = Some(old_node.clone());
     let layout = NAMES[..3].iter().copied().map(Member::plain).chain(SIBLINGS).collect();
     let options = Options { layout, first_binary, login: true, ..Options::default() };
     let mut cluster = Cluster::start_with_spare(3, SIBLINGS.len(), options).await;
@@ -179,6 +201,9 @@ async fn main() {
     let regions = (0..3).map(|index| cluster.at(index)).collect();
     let load = Load { regions, ..Load::default() };
     let steps = async {
+        if old_level >= ROLLBACK_LEVEL {
+            upgrade_and_roll_back(&mut cluster, &load, &old_node).await;
+        }
         upgrade(&mut cluster, &load, old_level).await;
         add_siblings(&mut cluster, &load).await;
         load.is_over.set(true);
