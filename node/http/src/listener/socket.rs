@@ -27,6 +27,9 @@ const CHECK_AFTER_BYTES: usize = 16 * 1024;
 const READ_AHEAD_BYTES: usize = 128 * 1024;
 /// Larger reads, as with plain HTTP, gain less than the extra copy costs.
 const SMALL_READ_BYTES_MAX: usize = 20 * 1024;
+/// A shorter read is probably a whole request. Allocating a read-ahead buffer for the next one would cost a tenth of a
+/// tag GET.
+const BODY_READ_BYTES_MIN: usize = 4 * 1024;
 
 pub(super) struct ClientSocket {
     stream: TcpStream,
@@ -39,6 +42,8 @@ pub(super) struct ClientSocket {
     receive_buffer: ReceiveBuffer,
     /// Bytes that were read ahead. Holds no memory while it is empty.
     unread: BytesMut,
+    /// The length of the last read from the kernel.
+    last_read_bytes: usize,
     backpressure: Arc<Backpressure>,
     flow: Arc<Flow>,
 }
@@ -60,6 +65,7 @@ impl ClientSocket {
             has_selected_congestion_control: false,
             receive_buffer,
             unread: BytesMut::new(),
+            last_read_bytes: 0,
             backpressure,
             flow,
         }
@@ -78,13 +84,24 @@ impl ClientSocket {
         Ok((self.stream.peek(&mut next).await? == 1).then_some(next[0]))
     }
 
+    fn should_read_ahead(&self, wanted_bytes: usize) -> bool {
+        wanted_bytes <= SMALL_READ_BYTES_MAX
+            && self.last_read_bytes >= BODY_READ_BYTES_MIN
+            && self.receive_buffer.may_read_ahead()
+    }
+
     fn poll_read_buffered(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.unread.is_empty() {
-            if buffer.remaining() > SMALL_READ_BYTES_MAX || !self.receive_buffer.may_read_ahead() {
-                return Pin::new(&mut self.stream).poll_read(cx, buffer);
+            let wanted_bytes = buffer.remaining();
+            if !self.should_read_ahead(wanted_bytes) {
+                ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+                self.last_read_bytes = wanted_bytes - buffer.remaining();
+                return Poll::Ready(Ok(()));
             }
+            // Wait first, so that a poll without data allocates nothing.
+            ready!(self.stream.poll_read_ready(cx))?;
             let mut unread = BytesMut::with_capacity(READ_AHEAD_BYTES);
-            ready!(pin!(self.stream.read_buf(&mut unread)).poll(cx))?;
+            self.last_read_bytes = ready!(pin!(self.stream.read_buf(&mut unread)).poll(cx))?;
             self.unread = unread;
         }
         let bytes = self.unread.len().min(buffer.remaining());
@@ -246,6 +263,22 @@ mod tests {
         tokio::join!(send, receive);
         assert!(has_read_ahead && received == body);
         assert_eq!(socket.unread.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn small_requests_on_a_long_lived_connection_are_not_read_ahead() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+        let (stream, _) = listener.accept().await.expect("accepted");
+        let buffer = ReceiveBuffer::new(UploadCount::default());
+        let mut socket = ClientSocket::new(stream, Duration::from_secs(60), buffer, Arc::default(), Arc::default());
+        for _ in 0..200 {
+            client.write_all(&[7; 1000]).await.expect("sent");
+            socket.read_exact(&mut [0; 600]).await.expect("read");
+            assert!(socket.unread.is_empty());
+            socket.read_exact(&mut [0; 400]).await.expect("read");
+        }
+        assert!(socket.receive_buffer.may_read_ahead(), "the requests add up to the size of an upload");
     }
 
     #[cfg(target_os = "linux")]
