@@ -24,6 +24,8 @@ const PUSHES_PER_STEP: usize = 10;
 /// Each client's pause between two images while a member joins. Without it, the clients use every core, and the member
 /// has no processor time left to copy the earlier images.
 const PAUSE_WHILE_JOINING: Duration = Duration::from_secs(2);
+/// The same pause during rollbacks. It limits the images that those members must copy.
+const PAUSE_WHILE_ROLLING_BACK: Duration = Duration::from_millis(500);
 /// The first format level with read leases.
 const LEASE_LEVEL: u32 = 12;
 /// The first format level with several members in a region.
@@ -79,6 +81,7 @@ impl Load {
 
 /// The old release opens the files that this build has written, both after a stop and after a crash.
 async fn upgrade_and_roll_back(cluster: &mut Cluster, load: &Load, old_node: &Path) {
+    load.pause.set(PAUSE_WHILE_ROLLING_BACK);
     for should_crash in [false, true] {
         for node in [&binaries().node, old_node] {
             load.stopped.set(Some(0));
@@ -93,6 +96,7 @@ async fn upgrade_and_roll_back(cluster: &mut Cluster, load: &Load, old_node: &Pa
             load.await_progress().await;
         }
     }
+    load.pause.set(Duration::ZERO);
 }
 
 async fn upgrade(cluster: &mut Cluster, load: &Load, old_level: u32) {
