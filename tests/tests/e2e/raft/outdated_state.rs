@@ -1,11 +1,15 @@
 //! Nodes that return to a snapshot, are cloned or change their address.
 
+use proto::raft::GossipRequest;
+use proto::raft::metadata_client::MetadataClient;
+use serde_json::Value;
 use test_support::ports::Ports;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::operator::Operator;
 use tests::volume::Volume;
 use tests::{binaries, logs, wait};
+use tonic::transport::Endpoint;
 
 fn options() -> Options {
     Options { allowed: vec!["state_outdated"], ..Options::short_timeouts() }
@@ -129,6 +133,40 @@ async fn clone_is_refused_even_while_the_original_restarts() {
     cluster.await_pushable(&cluster.regions[1]).await;
     let status = Operator(cluster.regions[0].endpoint()).run("status --json").await;
     assert!(!status.contains(&cluster.regions[3].peer.to_string()), "{status}");
+    assert!(logs::with_code(&cluster.regions[1].log(), "state_outdated").is_empty());
+    cluster.finish().await;
+}
+
+/// A clone's first poll names its address, and can be the last one that a peer has seen when the original stops.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs in CI"]
+async fn first_poll_of_a_refused_clone_does_not_displace_the_original() {
+    // Without mTLS, the test can repeat that poll.
+    let settings = vec![("peer.insecure", "true".to_owned())];
+    let mut cluster = Cluster::start_with_spare(3, 1, Options { settings, ..options() }).await;
+    cluster.regions[3].revert(&cluster.regions[1].snapshot(), Volume::Both);
+    cluster.restart(3);
+    await_outdated(&cluster, 3, "refused as a clone").await;
+    cluster.stop(1).await;
+
+    let log = std::fs::read_to_string(cluster.regions[0].log()).unwrap();
+    let id =
+        log.lines().find_map(|line| Some(serde_json::from_str::<Value>(line).ok()?["cluster"].as_str()?.to_owned()));
+    let recipient = format!("{}.1.1", id.expect("the log names the cluster"));
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.regions[0].peer)).unwrap();
+    let mut client = MetadataClient::new(endpoint.connect_lazy());
+    let address = cluster.regions[3].peer.to_string();
+    // Lasts for several rounds of the recipient's polls.
+    for _ in 0..150 {
+        let mut poll = tonic::Request::new(GossipRequest { node: 2, process: 1, address: address.clone() });
+        poll.metadata_mut().insert("longshore-cluster", recipient.parse().unwrap());
+        let reply = client.gossip(poll).await.expect("the node answers").into_inner();
+        assert_ne!(reply.addresses.get(&2), Some(&address), "the clone is taken for the original");
+        wait::retry_pause().await;
+    }
+
+    cluster.restart(1);
+    push(&cluster, 1, 1).await;
     assert!(logs::with_code(&cluster.regions[1].log(), "state_outdated").is_empty());
     cluster.finish().await;
 }

@@ -121,13 +121,18 @@ fn record_local_progress(raft_node: &RaftNode) {
     }
 }
 
-pub(crate) fn answer(raft_node: &RaftNode, call: pb::GossipRequest) -> pb::GossipReply {
+/// A refused clone gives no answer. A peer may have learned its address before the refusal, and would take it for the
+/// original once that one restarts.
+pub(crate) fn answer(raft_node: &RaftNode, call: pb::GossipRequest) -> Option<pb::GossipReply> {
+    if is_refused_until_restart(raft_node) {
+        return None;
+    }
     record_local_progress(raft_node);
     let last = raft_node.rollback_guard.log_end().as_ref().map(log_id_to_wire);
     let is_leader = raft_node.raft_leader() == Some(raft_node.identity.node);
     let term_starts = raft_node.state_file.term_starts().iter().filter(|_| is_leader).map(log_id_to_wire).collect();
     let mut observations = raft_node.peers.observations();
-    pb::GossipReply {
+    Some(pb::GossipReply {
         process: raft_node.process,
         address: raft_node.config.peer_address.clone(),
         last,
@@ -135,7 +140,7 @@ pub(crate) fn answer(raft_node: &RaftNode, call: pb::GossipRequest) -> pb::Gossi
         addresses: observations.replies().map(|(node, reply)| (node.0, reply.address.clone())).collect(),
         term_starts,
         original_address: observations.record_call(call).unwrap_or_default(),
-    }
+    })
 }
 
 /// This node's address in the local state, if it differs from the configured one.

@@ -327,7 +327,8 @@ impl Metadata for Service {
     }
 
     async fn gossip(&self, request: Request<pb::GossipRequest>) -> Result<Response<pb::GossipReply>, Status> {
-        Ok(Response::new(gossip::answer(&self.raft_node, request.into_inner())))
+        let reply = gossip::answer(&self.raft_node, request.into_inner());
+        reply.map(Response::new).ok_or_else(|| Status::failed_precondition("this process is refused as a clone"))
     }
 
     async fn roll(&self, _: Request<pb::RollRequest>) -> Result<Response<pb::RollReply>, Status> {
