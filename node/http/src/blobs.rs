@@ -7,7 +7,6 @@ use std::net::IpAddr;
 
 use axum::body::Body;
 use domain::range::{RangeSelection, parse_range};
-use domain::site::COPY_HEADER;
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::{StreamExt, TryStreamExt as _, stream};
 use http::response::Builder;
@@ -90,7 +89,7 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
     if request.is_head() {
         return full_response(request, name, response, digest, blob).await;
     }
-    if !request.headers.contains_key(COPY_HEADER) && !access::exemptions(request, name).await?.is_scanner {
+    if !request.headers.contains_key(header_names::COPY) && !access::exemptions(request, name).await?.is_scanner {
         // A download that resumes has a range without an end.
         let is_partial = request.headers.get(header::RANGE).is_some_and(|range| !range.as_bytes().ends_with(b"-"));
         request.registry().record_blob_use(name, digest, if is_partial { Extent::Ranges } else { Extent::Whole });

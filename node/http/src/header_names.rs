@@ -10,6 +10,7 @@ pub(super) const REVISION: HeaderName = HeaderName::from_static("longshore-revis
 pub(super) const MIN_REVISION: HeaderName = HeaderName::from_static("longshore-min-revision");
 pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("longshore-consistency");
 pub(super) const OUTCOME: HeaderName = HeaderName::from_static("longshore-outcome");
+pub(super) const COPY: HeaderName = HeaderName::from_static(domain::site::COPY_HEADER);
 pub(super) const DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 pub(super) const UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uuid");
 pub(super) const CHUNK_MIN: HeaderName = HeaderName::from_static("oci-chunk-min-length");

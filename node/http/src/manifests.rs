@@ -8,7 +8,6 @@ use bytes::Bytes;
 use cache::ManifestRequest;
 use domain::limits::{MANIFEST_BYTES_MAX, TAGS_PER_PUT_MAX};
 use domain::query::Query;
-use domain::site::COPY_HEADER;
 use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
 use itertools::Itertools as _;
@@ -104,7 +103,7 @@ fn respond(request: &RequestContext, name: RepositoryName, manifest: StoredManif
     headers::if_match(&request.headers, &manifest.digest)?;
     let is_cached = headers::if_none_match(&request.headers, &tag);
     let kind = if is_cached || request.is_head() { PullKind::Check } else { PullKind::Download };
-    if !is_scanner && !request.headers.contains_key(COPY_HEADER) {
+    if !is_scanner && !request.headers.contains_key(header_names::COPY) {
         request.registry().count_pull(name, manifest.digest, kind);
     }
     if is_cached {

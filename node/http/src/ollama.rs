@@ -19,8 +19,9 @@ pub(super) fn is_client(headers: &HeaderMap) -> bool {
 
 /// Charliecloud sends only the name of its HTTP library.
 fn may_be_charliecloud(headers: &HeaderMap) -> bool {
-    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    agent.starts_with("python-requests/") || agent.to_lowercase().starts_with("charliecloud")
+    const NAME: &[u8] = b"charliecloud";
+    let agent = headers.get(header::USER_AGENT).map_or_default(HeaderValue::as_bytes);
+    agent.starts_with(b"python-requests/") || agent.get(..NAME.len()).is_some_and(|it| it.eq_ignore_ascii_case(NAME))
 }
 
 /// Sets the `Location` that these clients need. Responses to others are unchanged.

@@ -32,8 +32,16 @@ type Entries<K, V> = Mutex<HashMap<K, V>>;
 #[derive(Default)]
 struct LookupCache {
     manifests: Entries<(RepositoryName, Reference), ManifestHead>,
+    has_pull_gate: Entries<RepositoryName, bool>,
     blobs: Entries<(RepositoryName, Digest, StoreId), ReusableBlob>,
     passed: Mutex<HashSet<(RepositoryName, Digest)>>,
+}
+
+/// True if a pull gate covers the repository. Finding out takes two reads for each prefix of its name.
+pub(crate) fn has_pull_gate(view: &View, repository: &RepositoryName) -> Result<bool, Error> {
+    let entries = view.commit_cache::<LookupCache>().map(|cache| &cache.has_pull_gate);
+    let read = || Ok(Some(view.gates_of(repository)?.iter().any(|(_, row)| row.gate.pulls)));
+    Ok(get_or_read(entries, repository.clone(), read)? == Some(true))
 }
 
 pub(crate) fn has_passed(view: &View, repository: &RepositoryName, digest: Digest) -> bool {

@@ -149,8 +149,7 @@ fn read_head(
         },
     };
     let Some(row) = view.manifest(repository, &digest)? else { return Ok(None) };
-    let is_gated =
-        view.gates_of(repository)?.iter().any(|(_, row)| row.gate.pulls) || view.block_of(&digest)?.is_some();
+    let is_gated = lookup_cache::has_pull_gate(view, repository)? || view.block_of(&digest)?.is_some();
     Ok(Some(ManifestHead { digest, media_type: row.media_type, size: row.size, is_gated }))
 }
 
