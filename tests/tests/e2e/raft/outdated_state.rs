@@ -143,7 +143,8 @@ async fn clone_is_refused_even_while_the_original_restarts() {
 async fn first_poll_of_a_refused_clone_does_not_displace_the_original() {
     // Without mTLS, the test can repeat that poll.
     let settings = vec![("peer.insecure", "true".to_owned())];
-    let mut cluster = Cluster::start_with_spare(3, 1, Options { settings, ..options() }).await;
+    let allowed = vec!["state_outdated", "peer_tls_disabled"];
+    let mut cluster = Cluster::start_with_spare(3, 1, Options { settings, allowed, ..options() }).await;
     cluster.regions[3].revert(&cluster.regions[1].snapshot(), Volume::Both);
     cluster.restart(3);
     await_outdated(&cluster, 3, "refused as a clone").await;
