@@ -216,6 +216,23 @@ async fn check_pull_gate(test: &Gated, scanner: &Registry) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_pull_gate_applies_only_to_its_repository() {
+    const UNGATED: &str = "other/api";
+    let test = Gated::start(1, Options::default()).await;
+    let digest = test.image(API, 1).await.digest;
+    test.image(UNGATED, 1).await;
+    assert_success(&test.get(&digest).await);
+    test.cli.run("gate set team --signed-by release --pulls").await;
+    let ungated = HttpRequest::new(Method::GET, format!("/v2/{UNGATED}/manifests/{digest}"));
+    // Each commit empties the cache, so a single pair of requests might not share it.
+    for _ in 0..10 {
+        assert_success(&send(&test.cluster.at(0), ungated.clone()).await);
+        assert_refused(&test.get(&digest).await, "unsigned");
+    }
+    test.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
     let settings = vec![("writes.response_max", quoted("6s")), ("reads.pull_count_interval", quoted("100ms"))];
     let test = Gated::start(1, Options { settings, login: true, ..Options::default() }).await;
