@@ -1,17 +1,14 @@
 //! A local cluster of node processes that a test can start, kill, partition, wipe and restore.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use test_support::ports::Ports;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::admin::ClusterStatus;
 use crate::binaries;
@@ -26,6 +23,7 @@ use crate::operator::Operator;
 use crate::process::Process;
 pub use crate::region::{HttpTransport, Region};
 use crate::registry::Registry;
+use crate::slots::Slots;
 use crate::wait;
 
 /// Names of the regions of a cluster without a layout, in the order they join.
@@ -144,7 +142,7 @@ pub struct Cluster {
     nodes_admitted: u64,
     directory: Option<TempDir>,
     _ports: Ports,
-    _permit: Arc<SemaphorePermit<'static>>,
+    _slots: Slots,
 }
 
 impl Cluster {
@@ -199,7 +197,7 @@ impl Cluster {
 
     /// Creates the directories and configuration of `count` nodes without starting them.
     pub async fn uninitialized(count: usize, options: Options) -> Cluster {
-        let permit = test_slot().await;
+        let slots = Slots::for_cluster().await;
         let directory = tempfile::Builder::new().prefix("longshore-").tempdir().expect("a temporary directory");
         let members: Vec<Member> = (0..count).map(|index| options.member(index)).collect();
         let mesh = if options.meshed { Some(Mesh::start(&members).await) } else { None };
@@ -225,7 +223,7 @@ impl Cluster {
             });
         }
         let directory = Some(directory);
-        let cluster = Cluster { regions, mesh, options, nodes_admitted: 0, directory, _ports: ports, _permit: permit };
+        let cluster = Cluster { regions, mesh, options, nodes_admitted: 0, directory, _ports: ports, _slots: slots };
         for index in 0..count {
             cluster.configure(index, &[]);
         }
@@ -600,18 +598,4 @@ impl Drop for Cluster {
 pub(crate) fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can rise to the hard limit");
-}
-
-/// Limits the concurrent tests with clusters. The clusters of one test share a slot, so that tests cannot deadlock.
-async fn test_slot() -> Arc<SemaphorePermit<'static>> {
-    // Clusters are mostly idle, so a core can run two.
-    static SLOTS: LazyLock<Semaphore> =
-        LazyLock::new(|| Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from)));
-    thread_local!(static HELD: RefCell<Weak<SemaphorePermit<'static>>> = RefCell::default());
-    if let Some(slot) = HELD.with_borrow(Weak::upgrade) {
-        return slot;
-    }
-    let slot = Arc::new(SLOTS.acquire().await.expect("the semaphore is never closed"));
-    HELD.set(Arc::downgrade(&slot));
-    slot
 }

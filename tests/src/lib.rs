@@ -40,6 +40,7 @@ pub mod scale;
 pub mod scanning;
 pub mod security_controls;
 pub mod signing;
+pub mod slots;
 pub mod source_registry;
 pub mod stolen_keys;
 pub mod strace;

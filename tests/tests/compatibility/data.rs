@@ -14,6 +14,7 @@ use tests::environment::isolate;
 use tests::image::Image;
 use tests::layout::Member;
 use tests::registry::Registry;
+use tests::slots::Slots;
 use tests::wait;
 
 use crate::fields::has_fields;
@@ -186,9 +187,7 @@ async fn backup_of_8f3784d4_restores() {
 
 /// The fourth region is new, so it applies the whole old log.
 async fn dev_continues_with_another_region(commit: &str) {
-    // Each release adds two clusters to this suite, and a small machine cannot start them all at once.
-    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let _turn = TURN.lock().await;
+    let _slots = Slots::for_dev().await;
     let (unpacked, ports) = (release::unpack(commit), Ports::reserve(8));
     let (data, log) = (unpacked.path().join("dev"), unpacked.path().join("dev.log"));
     let mut kept: Value =

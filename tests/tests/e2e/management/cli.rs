@@ -17,6 +17,7 @@ use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::environment::{isolate, node_command};
 use tests::image::{Image, Manifest};
 use tests::registry::Registry;
+use tests::slots::Slots;
 use tests::{scale, wait};
 
 /// A running `cluster-cli dev`.
@@ -25,11 +26,13 @@ struct DevCluster {
     http: u16,
     peer: u16,
     log: std::path::PathBuf,
+    _slots: Slots,
 }
 
 impl DevCluster {
     /// `flags` must give at most three nodes.
     async fn start(directory: &Path, ports: (u16, u16), flags: &str) -> DevCluster {
+        let slots = Slots::for_dev().await;
         let log = directory.join("dev.log");
         let out = File::create(&log).expect("a temporary directory is writable");
         let err = out.try_clone().expect("a file can be shared");
@@ -47,7 +50,7 @@ impl DevCluster {
             .stderr(err)
             .spawn()
             .expect("cluster-cli starts");
-        let dev = DevCluster { child, http, peer, log };
+        let dev = DevCluster { child, http, peer, log, _slots: slots };
         wait::until("dev to print `ready`", WAIT_TIMEOUT, || async {
             let output = dev.output();
             if output.lines().any(|line| line == "ready") { Ok(()) } else { Err(output) }

@@ -8,6 +8,7 @@ use test_support::skip::{Requirement, skip};
 use tests::binaries::binaries;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::environment::isolate;
+use tests::slots::Slots;
 use tests::wait;
 
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
@@ -17,6 +18,7 @@ async fn getting_started_works_as_printed() {
     if Command::new("curl").arg("--version").output().is_err() {
         return skip(Requirement::Curl, "getting started: curl is not installed");
     }
+    let _slots = Slots::for_dev().await;
     let (directory, ports) = (tempfile::tempdir().expect("a temporary directory"), Ports::reserve(6));
     let programs = binaries().cli.parent().expect("a directory").display();
     let path = format!("{programs}:{}", std::env::var("PATH").unwrap_or_default());
