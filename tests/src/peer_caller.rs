@@ -46,10 +46,20 @@ impl Caller {
         identity: &PeerCredentials,
         ca: &TrustAnchor,
     ) -> Result<Caller, tonic::transport::Error> {
+        Caller::connect_with_timeout(peer, identity, ca, RPC_TIMEOUT).await
+    }
+
+    /// Like [`Caller::try_connect_as`], but each request may take `timeout`.
+    pub async fn connect_with_timeout(
+        peer: &str,
+        identity: &PeerCredentials,
+        ca: &TrustAnchor,
+        timeout: Duration,
+    ) -> Result<Caller, tonic::transport::Error> {
         let client = PeerClient::new(identity, PeerTrust::Members(vec![ca.clone()], Vec::new())).expect("a client");
         let endpoint =
             Endpoint::from_shared(format!("http://{peer}")).expect("an address").connect_timeout(RPC_TIMEOUT);
-        Ok(Caller(endpoint.timeout(RPC_TIMEOUT).connect_with_connector(client.dialer(None)).await?))
+        Ok(Caller(endpoint.timeout(timeout).connect_with_connector(client.dialer(None)).await?))
     }
 
     /// Returns the status codes of four RPCs to `target`: Raft, blob transfer, operator and read-only status.

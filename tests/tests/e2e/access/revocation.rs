@@ -175,7 +175,8 @@ async fn revoke_grpc_caller(
     for region in &cluster.regions[..REGIONS] {
         let caller = wait::until("the caller to be accepted", WAIT_TIMEOUT, || async {
             let ca = StolenKeys::from_data_dir(&region.data()).ok_or("no keys")?.ca;
-            let caller = Caller::try_connect_as(&region.peer.to_string(), credentials, &ca).await;
+            // The held request must outlast `command`, which is slow on a busy machine.
+            let caller = Caller::connect_with_timeout(&region.peer.to_string(), credentials, &ca, WAIT_TIMEOUT).await;
             let caller = caller.map_err(|error| error.to_string())?;
             if caller.is_authenticated().await { Ok(caller) } else { Err("the caller is still unknown".to_owned()) }
         })
