@@ -223,16 +223,19 @@ async fn read_survives_missing_chunk_hash_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn distinguishes_no_holder_from_unreachable_holder() {
-    let (cluster, a, b) = two_nodes().await;
+    let cluster = TestCluster::new();
+    let a = Node::start(&cluster, 1).await;
     let bytes = content(100, 8);
     let (digest, blob) = a.push(&cluster, &bytes).await;
     a.server.cancel();
     let closed = || std::net::TcpStream::connect(a.address).is_err();
     until("A's listener is closed", closed).await;
+    // B starts only now, because A would keep serving a connection that B had already opened.
+    let b = Node::start(&cluster, 2).await;
     let unreachable = tokio::time::timeout(DEADLINE, read(&b, digest, &blob, 0, 100))
         .await
         .expect("the read fails before the deadline");
-    assert!(matches!(unreachable, Err(FetchError::Unreachable { .. })));
+    assert!(matches!(unreachable, Err(FetchError::Unreachable { .. })), "{unreachable:?}");
     until("the fetch has finished", || b.fetcher.inflight.get(&digest).is_none()).await;
     cluster.change(|rows| rows.holders.clear());
     assert!(matches!(read(&b, digest, &blob, 0, 100).await, Err(FetchError::NoHolder { .. })));
