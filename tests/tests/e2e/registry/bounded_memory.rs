@@ -18,6 +18,9 @@ const MIB: f64 = PIECE_BYTES as f64;
 const LINK_WINDOW_BYTES_MAX: u64 = 64 << 20;
 /// The limit of the received bytes that wait for their turn or their reader. See the same page.
 const LINK_RECEIVED_BYTES_MAX: u64 = 48 << 20;
+const CONCURRENT_UPLOADS: u64 = 64;
+/// Each upload that streams from the disk has a buffer of about this size. See `docs/operating/sizing.md`.
+const UPLOAD_BUFFER_BYTES: u64 = 1 << 20;
 
 /// Resets the peak RSS of each node and returns its current RSS without the program's code.
 fn baseline_rss(cluster: &Cluster) -> Vec<u64> {
@@ -93,7 +96,7 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     let idle = baseline_rss(&cluster);
     let mut uploads = JoinSet::new();
-    for number in 0..64 {
+    for number in 0..CONCURRENT_UPLOADS {
         let registry = cluster.at(0);
         let content = Content::new(seed + 1 + number, len);
         uploads.spawn(async move { registry.push_chunks("team/app", &content, PIECE_BYTES).await.map(drop) });
@@ -113,7 +116,10 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn concurrent_uploads_on_lan() {
-    assert_bounded(&measure_concurrent_uploads(Options::default(), 2).await, "64 concurrent uploads");
+    // The uploads together are twice the bound.
+    let rises = measure_concurrent_uploads(Options::default(), 4).await;
+    let max = scale::ABOVE_IDLE_BYTES_MAX + CONCURRENT_UPLOADS * UPLOAD_BUFFER_BYTES;
+    assert_below(max, &rises, "64 concurrent uploads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
