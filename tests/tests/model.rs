@@ -32,7 +32,7 @@ fn run_with(arguments: &[&str]) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn policies_delete_only_what_they_announce() {
     run(1, 20, "trash,retention,protection");
 }
@@ -49,13 +49,13 @@ fn promotions_copy_signatures_and_spare_immutable_tags() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn team_policies_add_to_the_protections_of_operators() {
     run(6, 15, "teams,trash,retention");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn caches_and_mirrors_harm_neither_registry() {
     run(4, 20, "caches,mirrors,quotas,retention,exports");
 }
@@ -67,55 +67,55 @@ fn failing_and_leaving_regions_lose_no_other_replicas() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn distant_regions_replicate_within_their_placements() {
     run(8, 12, "distance,residency,faults,caches,trash");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn siblings_are_killed_replaced_cordoned_and_removed_without_loss() {
     run(111_198, 6, "siblings,trash");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn restored_cluster_keeps_its_files() {
     run(740, 10, "placement,restores,hours,mirrors");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn name_servers_follow_joins_leaves_failures_and_restores() {
     run(3, 14, "dns,placement,membership,faults,restores");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn generous_rate_limits_change_nothing_and_survive_a_restore() {
     run(5556, 3, "limits,restores");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn scan_documents_follow_the_trash_and_stay_inside_a_residency() {
     run(8, 8, "scans,trash,residency");
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn reverted_follower_catches_up_with_pushes_and_promotions() {
     run_with(&["--accident", "reverted-follower", "--steps", "0", "--features", "promotions"]);
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn broken_link_takes_no_region_out() {
     run_with(&["--accident", "broken-link", "--steps", "6", "--features", "placement,trash,caches"]);
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn deleted_oversized_and_broken_uploads_stay_within_their_quota() {
     run(9, 4, "uploads,placement");
 }
@@ -126,7 +126,7 @@ macro_rules! accidents {
         mod accident {
             $(
                 #[test]
-                #[ignore = "long"]
+                #[ignore = "runs by area"]
                 fn $name() {
                     let name = stringify!($name).replace('_', "-");
                     super::run_with(&["--accident", &name, "--steps", "0", "--features", "core"]);

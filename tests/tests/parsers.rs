@@ -395,7 +395,7 @@ proptest! {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn number_of_children_is_bounded() {
     let descriptor = |position: usize| format!("{{\"digest\":\"sha256:{position:064x}\",\"size\":{position}}}");
     for count in MANIFEST_CHILDREN_MAX - 1..=MANIFEST_CHILDREN_MAX + 1 {

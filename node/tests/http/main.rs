@@ -75,7 +75,7 @@ async fn shutdown_does_not_wait_for_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn stalled_region_gives_unknown_outcome_and_no_log_growth() {
     let registry = registry::Config { durability_wait_max: Duration::from_millis(500), ..registry::Config::default() };
     let cluster = TestCluster::start_with_options(2, ClusterOptions { registry, ..ClusterOptions::default() }).await;
@@ -115,7 +115,7 @@ async fn idle_bodies_time_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn waiting_requests_do_not_block_others() {
     let cluster = TestCluster::start_with(2, Settings { waiters_max: 1, ..Settings::default() }).await;
     limits::waiters(&cluster).await;
@@ -124,7 +124,7 @@ async fn waiting_requests_do_not_block_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn three_regions_behave_as_one_registry() {
     let cluster = TestCluster::start(3).await;
     run_conformance_cases(&cluster).await;

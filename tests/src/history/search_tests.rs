@@ -131,7 +131,7 @@ fn correct_histories_pass_despite_unknown_outcomes() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn detects_stale_read_among_unknown_outcomes() {
     let mut certain = 0_u64;
     for seed in 0..SEEDS {

@@ -49,7 +49,7 @@ fn unlisted_skip_fails_and_is_named() {
         ("skips", "SKIPPED: [minio] culprit: not installed\n"),
         ("faults.log", "culprit  SKIPPED: it is not installed\n"),
         ("tests.log", "test culprit ... ignored, too slow\n"),
-        ("faults.log", "test culprit ... ignored, long\n"),
+        ("faults.log", "test culprit ... ignored, runs by area\n"),
     ] {
         let (has_passed, summary) = summarize(&[FAULTS_PASSED, (file, text)]);
         assert!(!has_passed && summary.contains("culprit"), "{summary}");
@@ -73,7 +73,7 @@ fn failure_message_is_repeated() {
 
 #[test]
 fn long_test_is_no_skip_of_the_quick_tier() {
-    assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, long\n")]).0);
+    assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, runs by area\n")]).0);
     assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, runs in CI\n")]).0);
 }
 

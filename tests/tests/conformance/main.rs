@@ -118,7 +118,7 @@ struct Suite {
     has_bucket: bool,
     /// True if the cases would interfere with each other when run in parallel.
     is_serial: bool,
-    /// True if the suite runs only with `--ignored` or `--include-ignored`, like a test marked `#[ignore = "long"]`.
+    /// True if the suite runs only with `--ignored` or `--include-ignored`, like a test marked `#[ignore = "runs by area"]`.
     is_long: bool,
     arm64: Arm64,
 }

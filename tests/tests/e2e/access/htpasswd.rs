@@ -61,7 +61,7 @@ async fn bad_lines_and_existing_accounts_are_skipped() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn names_of_other_registries_can_be_granted_shown_and_removed() {
     let cluster = start(1).await;
     let operator = owner(&cluster);

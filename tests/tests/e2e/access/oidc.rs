@@ -99,7 +99,7 @@ async fn ci_job_logs_in_only_with_matching_id_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn operator_logs_in_through_an_identity_provider() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, certificate) = Issuer::start(folder.path()).await;
@@ -290,7 +290,7 @@ async fn log_in_with_device_flow(cluster: &Cluster, profile: &'static Profile) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn operator_with_many_groups_logs_in_through_every_provider() {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = start_for_profiles(folder.path()).await;

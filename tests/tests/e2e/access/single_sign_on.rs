@@ -180,7 +180,7 @@ async fn existing_account_is_reached_only_through_a_link() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn login_code_works_once_in_any_region_and_only_with_its_verifier() {
     let setup = Setup::new(2, "").await;
     let code = setup.login_code().await;
@@ -192,7 +192,7 @@ async fn login_code_works_once_in_any_region_and_only_with_its_verifier() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn without_quorum_only_users_who_lost_no_group_log_in() {
     let mut setup = Setup::new(2, "").await;
     setup.log_in(&[]).await;
@@ -322,7 +322,7 @@ async fn key_rotation_ends_logins_and_keeps_the_client_secret_sealed() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn client_secret_outlives_the_key_that_sealed_it() {
     // A node keeps its first cluster key, and this many later ones.
     const KEYS_KEPT: usize = 32;

@@ -69,7 +69,7 @@ async fn crash_at_step(cluster: &mut Cluster, index: usize, member: Option<usize
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn init_can_be_retried_after_crash_at_any_step() {
     let mut interruptions = 0;
     for step in crash_steps("init crash") {
@@ -91,7 +91,7 @@ async fn init_can_be_retried_after_crash_at_any_step() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn join_can_be_retried_after_crash_at_any_step() {
     let mut interruptions = 0;
     for step in crash_steps("join crash") {
@@ -117,7 +117,7 @@ async fn join_can_be_retried_after_crash_at_any_step() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn acknowledged_pushes_survive_crash_of_all_regions() {
     let seed = scale::seed("bootstrap");
     let mut cluster = Cluster::start(3, Options::default()).await;
@@ -148,7 +148,7 @@ async fn acknowledged_pushes_survive_crash_of_all_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn replacement_node_reuses_surviving_blob_disk() {
     let seed = scale::seed("bootstrap disk");
     // Throttle background replication, so that the origin keeps the only replica.

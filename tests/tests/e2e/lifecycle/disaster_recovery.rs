@@ -67,7 +67,7 @@ fn options() -> Options {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn recovery_follows_the_runbook_and_fences_machines_that_return() {
     let mut drill = Drill::new(geo_dns::start(options(), |_, _| Vec::new()).await).await;
     drill.run("owner", &format!("cluster-cli dns set {DNS_NAME}")).await;
@@ -103,7 +103,7 @@ async fn recovery_follows_the_runbook_and_fences_machines_that_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn old_nodes_with_a_quorum_of_their_own_stop_serving_and_leave_dns() {
     let mut drill = Drill::new(geo_dns::start(options(), |_, _| Vec::new()).await).await;
     drill.run("owner", &format!("cluster-cli dns set {DNS_NAME}")).await;
@@ -181,7 +181,7 @@ async fn restore_with_keys_keeps_logins_webhooks_and_dnssec() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_without_keys_names_what_is_lost_and_how_to_log_in() {
     let (mut drill, receiver) = lose_metadata().await;
     let printed = drill.run("paris", &format!("{RESTORE} --without-keys")).await;
@@ -204,7 +204,7 @@ async fn restore_without_keys_names_what_is_lost_and_how_to_log_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn owner_who_was_away_stays_logged_in_after_every_node_changed() {
     let mut drill = Drill::new(Cluster::start_with_spare(1, 2, options()).await).await;
     for (old, new) in [(0, 1), (1, 2)] {

@@ -81,7 +81,7 @@ async fn no_guard_fires_on_a_single_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn no_guard_fires_in_three_regions() {
     release_and_crash(3).await;
 }

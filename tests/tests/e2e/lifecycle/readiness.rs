@@ -61,7 +61,7 @@ async fn push(cluster: &Cluster, index: usize, seed: u64) -> Image {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cut_off_member_is_unready_only_while_a_sibling_has_a_quorum() {
     let mut cluster = Cluster::start(3, siblings()).await;
     let image = push(&cluster, 2, 1).await;
@@ -78,7 +78,7 @@ async fn cut_off_member_is_unready_only_while_a_sibling_has_a_quorum() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn member_that_is_cut_off_in_one_direction_is_unready() {
     let cluster = Cluster::start(3, siblings()).await;
     cluster.links().block_outbound(2);
@@ -125,7 +125,7 @@ fn make_hang(file: &Path) {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_with_a_missing_or_hung_blob_volume_reads_from_another() {
     let cluster = Cluster::start(2, options()).await;
     let image = push(&cluster, 0, 1).await;

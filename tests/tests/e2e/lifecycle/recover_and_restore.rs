@@ -141,14 +141,14 @@ fn delete_metadata(region: &Region) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_reuses_blobs_on_disk() {
     let cluster = Cluster::start(3, Options::default()).await;
     check_restore(cluster, scale::seed("restore"), delete_metadata).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_on_one_member_keeps_its_siblings() {
     let cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..Options::default() }).await;
     check_restore(cluster, scale::seed("restore of members"), delete_metadata).await;
@@ -156,7 +156,7 @@ async fn restore_on_one_member_keeps_its_siblings() {
 
 /// Only a metadata backup and the buckets survive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_reuses_blobs_in_buckets() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let names = ["first", "second", "third"];

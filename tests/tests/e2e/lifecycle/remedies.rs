@@ -109,7 +109,7 @@ async fn corrupt_layer(cluster: &Cluster, image: &Image) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pushing_again_with_crane_or_skopeo_repairs_an_index() {
     let source = SourceRegistry::in_memory().await;
     let image = Image::new(1, &[1000; 12]);
@@ -159,7 +159,7 @@ async fn broken_image_is_hidden_only_from_clients_that_would_skip_its_push() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn mirror_sync_repairs_lost_blobs_at_the_target() {
     // One test cluster with two initialized nodes takes only one of the harness's slots.
     let mut cluster = Cluster::start_with_spare(1, 1, Options::default()).await;
@@ -177,7 +177,7 @@ async fn mirror_sync_repairs_lost_blobs_at_the_target() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn import_sync_repairs_a_read_only_repository() {
     let source = SourceRegistry::in_memory().await;
     let image = Image::new(1, &[1000; 12]);
@@ -192,7 +192,7 @@ async fn import_sync_repairs_a_read_only_repository() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn adopting_a_store_destroys_no_blob() {
     let mut cluster = Cluster::start(1, Options::default()).await;
     let image = push(&cluster, 0, 1, 1).await;
@@ -217,7 +217,7 @@ async fn adopting_a_store_destroys_no_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn single_node_without_a_metadata_file_gets_its_images_back() {
     let mut cluster = Cluster::start(1, Options::default()).await;
     let image = push(&cluster, 0, 1, 1).await;
@@ -246,7 +246,7 @@ async fn single_node_without_a_metadata_file_gets_its_images_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn formatted_store_is_refilled_by_the_other_regions() {
     let mut cluster = Cluster::start(2, Options::default()).await;
     let image = push(&cluster, 0, 1, 1).await;
@@ -263,7 +263,7 @@ async fn formatted_store_is_refilled_by_the_other_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn images_in_the_bucket_part_of_an_absent_member_are_not_offered_for_deletion() {
     let directory = tempfile::tempdir().unwrap();
     let Some(minio) = MinioServer::start_or_skip(directory.path(), &["blobs"]) else { return };
@@ -285,7 +285,7 @@ async fn images_in_the_bucket_part_of_an_absent_member_are_not_offered_for_delet
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn peer_via_reconnects_nodes_whose_addresses_have_all_changed() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let image = push(&cluster, 0, 1, 1).await;

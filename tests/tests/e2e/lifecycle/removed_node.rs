@@ -83,7 +83,7 @@ async fn start_with_dead_follower(seed: u64, slots: usize) -> (Cluster, usize, I
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_replaced_while_down_refuses_to_serve() {
     let (mut cluster, victim, image) = start_with_dead_follower(scale::seed("replaced node"), 4).await;
     let leader = cluster.leader().await;
@@ -141,7 +141,7 @@ async fn node_replaced_while_down_refuses_to_serve() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_removed_while_down_refuses_to_serve() {
     let (mut cluster, victim, _) = start_with_dead_follower(scale::seed("removed node"), 3).await;
     let leader = cluster.leader().await;
@@ -170,7 +170,7 @@ async fn node_removed_while_down_refuses_to_serve() {
 
 /// Peers keep dialling the old address, so the node must announce its new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_reconnects_after_address_change() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let moved = cluster.follower().await;
@@ -187,7 +187,7 @@ async fn node_reconnects_after_address_change() {
 
 /// The CLI's last poll can reach the node after its removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_that_has_left_reports_its_decommission_as_complete() {
     let cluster = Cluster::start(2, Options::default()).await;
     let region = &cluster.regions[1];
@@ -199,7 +199,7 @@ async fn node_that_has_left_reports_its_decommission_as_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leader_leaves_although_the_only_other_voter_is_cordoned() {
     let mut cluster = Cluster::start(2, Options::default()).await;
     cluster.make_leader(1).await;
@@ -212,7 +212,7 @@ async fn leader_leaves_although_the_only_other_voter_is_cordoned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leave_waits_for_an_upload_that_began_before() {
     let settings = |_: &Cluster, _| vec![("shutdown.lame_duck_ms", "100".to_owned())];
     let cluster = crate::regions::geo_dns::start(Options::default(), settings).await;

@@ -20,7 +20,7 @@ async fn stream(registry: &Registry, location: &str, content: &Content) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn upload_without_bytes_continues_after_its_node_is_killed() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let owner = cluster.follower().await;
@@ -58,7 +58,7 @@ async fn upload_without_bytes_continues_after_its_node_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reopened_upload_never_falls_back_to_its_abandoned_session() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let first = cluster.follower().await;
@@ -135,7 +135,7 @@ async fn upload_until(registry: Registry, client: u64, is_finished: &AtomicBool)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn rolling_restarts_behind_a_balancer_fail_no_upload() {
     let restarts = scale::scaled(3, 100);
     let settings = vec![("shutdown.lame_duck_ms", "1500".to_owned())];

@@ -133,7 +133,7 @@ async fn cluster_is_restored_from_a_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cluster_is_restored_from_a_bucket_after_an_interrupted_upload() {
     let Some(store) = Store::start_or_skip() else { return };
     let mut drill = start(1, "1s", store.settings()).await;
@@ -157,7 +157,7 @@ async fn cluster_is_restored_from_a_bucket_after_an_interrupted_upload() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn corrupted_upload_does_not_replace_the_last_good_backup() {
     let Some(store) = Store::start_or_skip() else { return };
     let drill = start(1, "1s", store.settings()).await;
@@ -217,7 +217,7 @@ async fn only_own_backups_and_leftovers_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn partitioned_region_keeps_its_backup_while_others_continue() {
     let drill = start(3, "1s", Vec::new()).await;
     await_above(&drill, 2, LAST_SUCCESS, 0).await;

@@ -143,7 +143,7 @@ async fn three_regions() -> [Node; 3] {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn first_region_with_a_lost_volume_creates_no_second_cluster() {
     let [mut paris, mut virginia, mut tokyo] = three_regions().await;
     (virginia.process, tokyo.process) = (None, None);
@@ -158,7 +158,7 @@ async fn first_region_with_a_lost_volume_creates_no_second_cluster() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_with_a_lost_volume_is_replaced_only_by_an_operator() {
     let [paris, _virginia, mut tokyo] = three_regions().await;
     let identity = tokyo.identity().expect("tokyo is a member");
@@ -178,7 +178,7 @@ async fn region_with_a_lost_volume_is_replaced_only_by_an_operator() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn siblings_join_concurrently_with_one_token() {
     let mut nodes = ["init", "join", "join"].map(|mode| Node::new("paris", mode));
     let first = nodes[0].peer();

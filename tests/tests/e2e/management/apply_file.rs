@@ -40,7 +40,7 @@ pub(crate) async fn report(operator: &Operator, file: &str, flags: &str, expecte
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn second_run_and_export_change_nothing_in_another_region() {
     let (cluster, paris, receiver) = start(2, Options::default()).await;
     // The example's upstream and mirror are not on loopback.

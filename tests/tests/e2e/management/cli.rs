@@ -216,7 +216,7 @@ async fn refused_demo_leaves_the_cluster_running() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn dev_starts_members_on_consecutive_ports_and_adds_more_later() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let reserved = Ports::reserve(6);
@@ -304,7 +304,7 @@ async fn policy_set_merges_fields_and_show_resolves_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn tag_rollback_restores_previous_digest() {
     let seed = scale::seed("tags");
     let mut cluster = Cluster::start(1, Options::default()).await;
@@ -413,7 +413,7 @@ async fn check_compaction(cluster: &mut Cluster, seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leave_waits_for_sole_replicas_to_be_copied() {
     let seed = scale::seed("leave refused");
     // Throttle replication, so that the other regions cannot fetch the blobs during the test.
@@ -460,7 +460,7 @@ async fn leave_waits_for_sole_replicas_to_be_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pull_cache_serves_while_placement_regions_are_down() {
     let seed = scale::seed("cache");
     let mut cluster = Cluster::start(3, Options::default()).await;

@@ -97,7 +97,7 @@ fn url(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pipeline_with_only_a_team_robot_pushes_waits_checks_and_promotes() {
     let options = Options { login: true, transport: HttpTransport::Https, ..Options::default() };
     let cluster = Cluster::start(3, options).await;
@@ -341,7 +341,7 @@ async fn query_needs_no_push_permit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn image_status_does_not_reveal_that_another_tenant_has_the_layers() {
     let layout = vec![Member::plain("paris"), Member::plain("virginia"), Member::witness("oslo")];
     let cluster = Cluster::start(3, Options { login: true, layout, ..Options::default() }).await;

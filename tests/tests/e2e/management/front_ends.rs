@@ -69,13 +69,13 @@ async fn front_ends_agree_on_cordons_groups_and_passwords() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn front_ends_agree_on_settings() {
     compare("settings").await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn front_ends_agree_on_images_gates_and_other_registries() {
     compare("content").await;
 }

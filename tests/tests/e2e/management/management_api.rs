@@ -70,7 +70,7 @@ async fn omitted_policy_settings_follow_the_parent_again() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn exactly_one_of_concurrent_puts_in_different_regions_wins() {
     let fixture = Fixture::start(3).await;
     let everywhere = Api(fixture.cluster.round_robin());
@@ -107,7 +107,7 @@ async fn exactly_one_of_concurrent_puts_in_different_regions_wins() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_without_quorum_answers_reads_and_refuses_changes() {
     let mut fixture = Fixture::start(3).await;
     fixture.add_tenant("payments").await;
@@ -131,7 +131,7 @@ async fn region_without_quorum_answers_reads_and_refuses_changes() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
     let mut fixture = Fixture::start(2).await;
     fixture.add_tenant("payments").await;
@@ -165,7 +165,7 @@ async fn feed_is_not_read_for_a_caller_who_may_pull_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn links_lead_through_every_item_once() {
     let fixture = Fixture::start(1).await;
     for team in ["a", "a-b", "a.b"] {

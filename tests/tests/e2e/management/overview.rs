@@ -63,7 +63,7 @@ fn differences(path: &str, cli: &Value, api: &Value) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn status_has_every_field_and_value_of_the_cli() {
     let (mut cluster, operator, paris) = start(3).await;
     operator.run("pause virginia").await;
@@ -95,7 +95,7 @@ async fn node_that_restarts_without_quorum_does_not_claim_to_know_when_the_outag
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn image_is_at_risk_unless_a_reachable_region_has_a_replica() {
     let (mut cluster, operator, paris) = start(2).await;
     Operator(cluster.regions[1].endpoint()).run("pause virginia").await;
@@ -114,7 +114,7 @@ async fn image_is_at_risk_unless_a_reachable_region_has_a_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn list_of_images_at_risk_says_when_it_is_truncated() {
     let (_cluster, _, paris) = start(1).await;
     for number in 0..51 {

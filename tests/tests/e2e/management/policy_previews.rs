@@ -153,7 +153,7 @@ async fn recursive_change_deletes_what_it_previewed_and_a_restore_warns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn eviction_preview_includes_the_latest_pulls_of_every_region() {
     let fixture = Fixture::start(2).await;
     for (number, tag) in [(1, "first"), (2, "second"), (3, "third")] {
@@ -192,7 +192,7 @@ async fn policy_follows_its_parent_and_status_repairs_one_that_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn placement_preview_respects_children_shared_blobs_and_outages() {
     let mut fixture = Fixture::start(2).await;
     fixture.cli.run("policy set r --placement paris,virginia").await;
@@ -228,7 +228,7 @@ async fn changes_of_imports_and_caches_name_the_images_that_go() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn shorter_period_names_the_images_that_go_sooner() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;

@@ -26,7 +26,7 @@ async fn head(cluster: &Cluster, region: usize, path: String) -> StatusCode {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn manifest_head_counts_as_use() {
     let cluster = Cluster::start(1, Options::default()).await;
     for (number, tag) in [(1, "used"), (2, "unused")] {
@@ -44,7 +44,7 @@ async fn manifest_head_counts_as_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn push_after_head_repairs_corrupt_sole_replica() {
     let allowed = vec![tests::logs::ANY_CODE];
     let cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
@@ -103,7 +103,7 @@ async fn policy_change_lists_overriding_prefixes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn decommission_reports_single_remaining_replica() {
     let mut cluster = Cluster::start(3, Options { allowed: vec![tests::logs::ANY_CODE], ..Options::default() }).await;
     succeeds(&cluster, "policy set eu --placement paris,tokyo");
@@ -153,7 +153,7 @@ async fn suspicious_grants_and_names_cause_error_or_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn grants_beyond_one_grpc_message_are_listed_and_revoked() {
     const GRANTS: usize = 2_100;
     let cluster = Cluster::start(1, Options::default()).await;
@@ -168,7 +168,7 @@ async fn grants_beyond_one_grpc_message_are_listed_and_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn policies_and_uploads_are_listed_across_pages() {
     const COUNT: usize = 410;
     let cluster = Cluster::start(1, Options::default()).await;

@@ -131,7 +131,7 @@ async fn runbooks_deploy_replace_and_decommission_regions() {
 
 /// Under systemd, only root and the node's user can open the admin socket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn join_succeeds_without_the_admin_socket() {
     let mut drill = Drill { cluster: Cluster::uninitialized(3, Options::default()).await, last_output: String::new() };
     drill.follow_section(&deployment(), "Create the cluster").await;

@@ -86,7 +86,7 @@ async fn bundle_shows_the_configuration_in_force() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn bundle_has_the_latest_500_events() {
     let cluster = Cluster::start(1, options()).await;
     let mut admin = cluster.regions[0].admin().await.unwrap();

@@ -158,7 +158,7 @@ async fn await_purge(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_ready_is_accurate_after_partition_snapshot_and_wipe() {
     let (seed, count) =
         (scale::seed("region-ready"), usize::try_from(scale::scaled(30, 1_000)).expect("fits in usize"));
@@ -235,7 +235,7 @@ async fn region_ready_is_accurate_after_partition_snapshot_and_wipe() {
 
 /// Without fair queueing, the late image would replicate last, being both the newest and the largest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn backlog_of_one_repository_does_not_delay_another() {
     const BULK: u64 = 16;
     let last = vec![("replication.fetches_max", "1".to_owned()), ("replication.bandwidth", "\"1MiB/s\"".to_owned())];

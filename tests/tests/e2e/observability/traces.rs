@@ -50,7 +50,7 @@ fn manifest_put(image: &Image) -> HttpRequest {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn durability_wait_links_to_traced_uploads() {
     let collector = Collector::start(GRPC, "http").await;
     let cluster = Cluster::start(3, Options { durability: "all", ..collector.options(&[NEVER_SAMPLE]) }).await;
@@ -98,7 +98,7 @@ async fn push_at_follower_is_one_connected_trace() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn push_at_leader_without_traceparent_includes_fetches_of_all_regions() {
     let collector = Collector::start(HTTP, "http").await;
     let cluster = Cluster::start(3, collector.options(&[])).await;

@@ -48,7 +48,7 @@ impl Deliveries {
 
 /// One receiver is always up, one returns before any events expire, and one returns afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn receiver_gets_all_events_or_exact_gap_after_outage() {
     let count = usize::try_from(scale::scaled(3_000, 1_000_000)).expect("the count fits in usize");
     let ((cluster, operator, receiver), baseline) =

@@ -237,7 +237,7 @@ async fn formats_are_signed_and_secrets_are_encrypted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn failed_events_are_dead_lettered_and_can_be_redelivered() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     operator.run("events --record tag-moved").await;
@@ -301,7 +301,7 @@ async fn failed_events_are_dead_lettered_and_can_be_redelivered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pause_replace_discard_and_retry_after_503() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     let add = |path| format!("webhook add ci {}/{path} --kind tag-moved --threshold 2 --backoff 10ms", receiver.url);
@@ -350,7 +350,7 @@ async fn pause_replace_discard_and_retry_after_503() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn forbidden_addresses_are_never_contacted() {
     let settings = vec![("dns.addresses", "[\"127.0.0.7\"]".to_owned())];
     let (cluster, operator, receiver) = start(1, Options { settings, ..Options::default() }).await;

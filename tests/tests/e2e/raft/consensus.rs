@@ -11,7 +11,7 @@ use tests::wait;
 
 /// Pre-vote: a partitioned region must not raise its term, or it would depose a healthy leader on its return.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn partitioned_region_does_not_raise_term() {
     let cluster = Cluster::start(3, Options::meshed()).await;
     let victim = cluster.follower().await;
@@ -43,7 +43,7 @@ async fn partitioned_region_does_not_raise_term() {
 
 /// The leader's lease expires while its process is paused, so it must not serve lease reads after resuming.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn paused_leader_serves_no_unmarked_stale_read() {
     let cluster = Cluster::start(3, Options::short_timeouts()).await;
     let leader = cluster.leader().await;
@@ -80,7 +80,7 @@ async fn paused_leader_serves_no_unmarked_stale_read() {
 /// Durability `all` also covers the manifest and its tags: any one region must have them if the other two are
 /// destroyed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn write_waits_until_log_entry_meets_durability() {
     let settings = vec![("reads.failover_wait_ms_max", "\"1s\"".to_owned())];
     let cluster = Cluster::start(3, Options { durability: "all", settings, ..Options::meshed() }).await;

@@ -203,7 +203,7 @@ async fn kill_leader_at(cluster: &mut Cluster, steps: &AtomicU64, target: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leader_crashes_cause_only_retryable_errors() {
     let seed = scale::seed("cross region consistency kills");
     let rounds = scale::scaled(20, 1000);

@@ -32,7 +32,7 @@ async fn write(cluster: &Cluster, region: usize, number: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn distant_region_joins_a_default_cluster() {
     let cluster = Cluster::start(2, options(300)).await;
     await_timing(&cluster, 300).await;
@@ -43,7 +43,7 @@ async fn distant_region_joins_a_default_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leader_is_elected_after_round_trips_jump() {
     let mut cluster = Cluster::start(3, options(0)).await;
     let leader = cluster.leader().await;
@@ -56,7 +56,7 @@ async fn leader_is_elected_after_round_trips_jump() {
 
 /// The leader is near both followers, so it can only get the longer timeouts from the replicated setting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn round_trip_between_followers_sets_the_timing_of_all() {
     let cluster = Cluster::start(3, options(0)).await;
     let leader = cluster.leader().await;
@@ -67,7 +67,7 @@ async fn round_trip_between_followers_sets_the_timing_of_all() {
 
 /// In a log this long, a binary search for the end of each follower's log would take several round trips.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn regions_agree_after_failover_with_a_long_log() {
     let mut cluster = Cluster::start(3, options(0)).await;
     Operator(cluster.regions[0].endpoint()).run("timing fixed 225ms").await;

@@ -36,7 +36,7 @@ async fn start(regions: usize, mut options: Options) -> Cluster {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn exclusion_is_reported_everywhere_until_it_is_undone() {
     let cluster = start(3, Options::short_timeouts()).await;
     let virginia = operator(&cluster, 1);

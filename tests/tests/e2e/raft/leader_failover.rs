@@ -129,7 +129,7 @@ async fn acknowledged_pushes_survive_failover_on_lan() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn acknowledged_pushes_survive_failover_on_wan() {
     let round_trip = Duration::from_millis(100);
     check_leader_failover(Options { profile: "wan", meshed: true, round_trip, ..Options::default() }).await;

@@ -42,7 +42,7 @@ async fn await_outdated(cluster: &Cluster, index: usize, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reverted_follower_and_leader_catch_up() {
     // With two voters, the other one cannot be elected without the reverted node.
     let mut cluster = Cluster::start(2, options()).await;
@@ -60,7 +60,7 @@ async fn reverted_follower_and_leader_catch_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reverted_node_forms_no_majority_with_a_peer_that_remembers_it() {
     let mut cluster = Cluster::start(3, options()).await;
     let snapshot = cluster.regions[1].snapshot();
@@ -91,7 +91,7 @@ async fn reverted_node_forms_no_majority_with_a_peer_that_remembers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_keeps_serving_the_push_that_a_reverted_majority_lost() {
     let mut cluster = Cluster::start(3, options()).await;
     cluster.kill(2);
@@ -190,7 +190,7 @@ async fn copied_blob_disk_is_refused_before_it_joins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn two_moved_nodes_find_each_other_through_the_third() {
     let mut cluster = Cluster::start(3, Options::short_timeouts()).await;
     let ports = Ports::reserve(2);

@@ -19,7 +19,7 @@ async fn make_leader(cluster: &Cluster, index: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn isolated_leader_with_a_longer_timeout_serves_no_stale_tag() {
     let last = vec![("raft.profile", "\"wan\"".to_owned())];
     let cluster = Cluster::start(3, Options { last_region_settings: last, ..Options::meshed() }).await;
@@ -47,7 +47,7 @@ async fn isolated_leader_with_a_longer_timeout_serves_no_stale_tag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn follower_of_a_leader_without_a_majority_reports_no_quorum() {
     let mut cluster = Cluster::start(4, Options::short_timeouts().with_short_failover_wait()).await;
     make_leader(&cluster, 0).await;
@@ -74,7 +74,7 @@ async fn follower_of_a_leader_without_a_majority_reports_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn write_that_never_reached_the_dead_leader_gets_503() {
     // With these timeouts, the survivor still considers the leader alive when the write arrives.
     let mut cluster = Cluster::start(3, Options { profile: "wan", ..Options::default() }).await;

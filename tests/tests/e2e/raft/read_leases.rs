@@ -123,7 +123,7 @@ async fn second_of_two_regions_serves_every_read_locally() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn three_regions_serve_every_read_locally_with_tokens() {
     let cluster = Cluster::start(3, Options { login: true, ..options() }).await;
     let image = push_app(&cluster).await;
@@ -134,7 +134,7 @@ async fn three_regions_serve_every_read_locally_with_tokens() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn learner_serves_every_read_locally() {
     let mut cluster = Cluster::start_with_spare(7, 1, options()).await;
     cluster.restart(7);
@@ -166,13 +166,13 @@ async fn assert_follower_uses_read_index(mode: &str) {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn follower_with_leases_off_uses_read_index() {
     assert_follower_uses_read_index("off").await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn follower_with_only_the_leader_lease_uses_read_index() {
     assert_follower_uses_read_index("leader").await;
 }

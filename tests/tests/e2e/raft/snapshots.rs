@@ -115,7 +115,7 @@ async fn kill_during_transfer(cluster: &mut Cluster, receiver: usize, leader: us
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn snapshot_transfer_resumes_after_crash() {
     let seed = scale::seed("snapshots");
     let mebibytes = scale::scaled(40, 1024);
@@ -191,7 +191,7 @@ async fn snapshot_transfer_resumes_after_crash() {
 
 /// The worst case for replay: an almost empty state file and a log with every later write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn long_log_replay_uses_bounded_memory() {
     let seed = scale::seed("snapshots log");
     let mebibytes = scale::scaled(100, 511);

@@ -57,7 +57,7 @@ async fn assert_labelled(cluster: &Cluster, repository: &str, label: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn outage_and_loss_of_the_only_holder_are_reported_until_repaired() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let paris = owner(&cluster);
@@ -96,7 +96,7 @@ async fn outage_and_loss_of_the_only_holder_are_reported_until_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn replicas_outside_a_strict_placement_do_not_make_an_image_available() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let paris = owner(&cluster);
@@ -181,7 +181,7 @@ async fn printed_commands_repair_a_deleted_platform_and_a_full_quota() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn missing_files_are_a_loss_unless_a_cache_can_fetch_them_again() {
     let allowed = vec!["too_many_missing_copies", "copies_missing", "blob_loss_confirmed", "copy_lost"];
     let cluster = Cluster::start(1, Options { allowed, ..Options::default() }).await;

@@ -94,7 +94,7 @@ async fn placement_in_a_destroyed_region_defers_the_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_adopts_files_that_moved_after_the_backup() {
     let allowed = vec!["copies_missing", "copy_lost"];
     let mut cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
@@ -116,7 +116,7 @@ async fn restore_adopts_files_that_moved_after_the_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn wrong_backup_destroys_nothing_until_it_is_confirmed() {
     let mut cluster = Cluster::start(1, Options::default()).await;
     let operator = Operator(cluster.regions[0].endpoint());
@@ -153,7 +153,7 @@ async fn wrong_backup_destroys_nothing_until_it_is_confirmed() {
 
 /// virginia has its own bucket, and tokyo a section of the bucket of paris.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_that_left_rejoins_with_its_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };

@@ -37,7 +37,7 @@ async fn pushed_and_pulled_layers_arrive_intact() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cold_pull_survives_the_loss_of_all_connections() {
     let image = Image::new(1, &[24 * MIB]);
     let cluster = cluster_with(&image).await;

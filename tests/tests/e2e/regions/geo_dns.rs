@@ -97,7 +97,7 @@ async fn await_excluded(cluster: &Cluster, regions: &[usize], client: IpAddr, ex
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn clients_resolve_to_nearest_healthy_region() {
     let shutdown_settings =
         |_: &Cluster, index| Vec::from_iter((index == 1).then(|| ("shutdown.resolvers_ms_max", "600000".to_owned())));
@@ -175,7 +175,7 @@ async fn check_serves_during_shutdown(cluster: &mut Cluster, client: IpAddr) {
 
 /// A region that has lost its peer port names the others, until it cannot reach their registries either.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn partitioned_region_returns_itself_only_as_a_last_resort() {
     let mut cluster = start(Options::meshed(), |_, _| Vec::new()).await;
     let client = IpAddr::from([10, 81, 3, 4]);
@@ -202,7 +202,7 @@ async fn partitioned_region_returns_itself_only_as_a_last_resort() {
 
 /// With full disks no region is healthy. DNS then fails open and excludes only dead regions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn dns_fails_open_when_no_region_accepts_pushes() {
     let mut cluster = start(Options::default(), |_, _| Vec::new()).await;
     let client = IpAddr::from([10, 81, 3, 4]);
@@ -227,7 +227,7 @@ async fn dns_fails_open_when_no_region_accepts_pushes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_with_unreachable_registry_excludes_itself() {
     let elsewhere = |cluster: &Cluster, index: usize| match index {
         2 => vec![("http.listen", quoted(cluster.regions[2].http))],
@@ -250,7 +250,7 @@ async fn region_with_unreachable_registry_excludes_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn clients_resolve_by_country() {
     let folder = tempfile::tempdir().expect("a folder");
     let (table, next) = (folder.path().join("countries.csv"), folder.path().join("next"));
@@ -282,7 +282,7 @@ async fn clients_resolve_by_country() {
 /// All regions have the same latency on loopback. `tests/dns/run` adds a slow link and checks that clients are
 /// redirected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn regions_share_client_round_trip_times() {
     if skip_if_portable("the fallback has no TCP statistics") {
         return;
@@ -321,7 +321,7 @@ async fn await_signed(cluster: &Cluster, tags: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_signs_after_missing_key_rotation() {
     let mut cluster = start(Options::default(), |_, _| Vec::new()).await;
     let show = |cluster: &Cluster| json(cluster, &["dns", "show", "--json"]);

@@ -105,7 +105,7 @@ async fn second_replica_of_a_refused_blob_is_deleted() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn manifest_is_logged_before_the_replica_report_commits() {
     const PADDING: u64 = 32 * 1024;
     let cluster = two_regions().await;
@@ -135,7 +135,7 @@ async fn manifest_is_logged_before_the_replica_report_commits() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_outside_the_placement_receives_no_bytes() {
     let cluster = Cluster::start(3, Options::default()).await;
     operator(&cluster).run(&format!("policy set app --placement {},{}", NAMES[0], NAMES[1])).await;

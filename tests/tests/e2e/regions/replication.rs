@@ -115,7 +115,7 @@ async fn image_replicates_and_survives_loss_of_origin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn destroyed_region_rejoins_and_backfills() {
     let seed = scale::seed("replication wipe");
     let image = image(seed, scale::scaled(4, 64));

@@ -114,7 +114,7 @@ async fn region_outside_redirects_pulls_and_refuses_uploads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn copies_outside_go_after_a_purge_and_under_strict_residency() {
     let settings = vec![("http.public_url", "\"http://registry.example.com\"".to_owned())];
     let (cluster, operator) = start(Options { settings, ..Options::default() }).await;
@@ -149,7 +149,7 @@ async fn copies_outside_go_after_a_purge_and_under_strict_residency() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn jobs_run_and_fail_over_inside_the_placement() {
     let (mut cluster, operator) = start(Options { allowed: vec!["mirror_stalled"], ..Options::default() }).await;
     let other = SourceRegistry::in_memory().await;

@@ -51,7 +51,7 @@ async fn upload_like_dockerd(registry: &Registry, blob: &Blob) {
 
 /// The mounted layer takes longer to replicate than the default response deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn dockerd_pushes_over_a_slow_link_without_any_retry() {
     let mut cluster = Cluster::start(2, Options { profile: "wan", ..Options::meshed() }).await;
     Operator(cluster.regions[0].endpoint()).run("policy set first --durability local --placement paris").await;
@@ -78,7 +78,7 @@ async fn dockerd_pushes_over_a_slow_link_without_any_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn layer_reaches_the_other_region_during_its_upload() {
     let mut cluster = Cluster::start(2, Options::meshed()).await;
     cluster.mesh.as_mut().expect("a mesh").throttle(1, 8 * MIB);
@@ -99,7 +99,7 @@ async fn layer_reaches_the_other_region_during_its_upload() {
 
 /// A configured deadline holds even for dockerd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn manifest_whose_blobs_are_still_behind_gets_429_while_replication_continues() {
     let settings = vec![("writes.response_ms_max", "\"6s\"".to_owned())];
     let mut cluster = Cluster::start(2, Options { settings, ..Options::meshed() }).await;

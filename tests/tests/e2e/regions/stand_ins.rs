@@ -102,7 +102,7 @@ async fn idle_region_stands_in_where_the_policy_allows_and_hands_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_that_hangs_briefly_causes_no_extra_copy() {
     let (cluster, _) = start(Member::witness("oslo")).await;
     let image = image(10);
@@ -117,7 +117,7 @@ async fn region_that_hangs_briefly_causes_no_extra_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn full_stand_in_keeps_its_reserve_and_status_says_why_pushes_fail() {
     let (mut cluster, operator) = start(Member::witness("oslo")).await;
     cluster.stop(STAND_IN).await;

@@ -30,7 +30,7 @@ async fn await_status(cluster: &Cluster, is_expected: impl Fn(&Value) -> bool) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn progress_within_a_layer_is_shown_without_lifting_a_pause_or_limit() {
     let settings = vec![("replication.bandwidth", "\"256KiB/s\"".to_owned())];
     let mut cluster = Cluster::start(3, Options { durability: "local", settings, ..Options::default() }).await;

@@ -140,7 +140,7 @@ async fn follower_reads_take_one_round_trip(cluster: &Cluster, _leader: usize, f
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn writes_are_pipelined_and_reads_take_at_most_one_round_trip() {
     let seed = scale::seed("wan latency");
     // `read_leases` covers followers that read locally.

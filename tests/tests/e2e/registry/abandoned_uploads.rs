@@ -45,7 +45,7 @@ async fn open_uploads_stay_within_their_own_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn push_evicts_the_abandoned_uploads_of_its_team() {
     let cluster = start_with_exhausted_quota().await;
     tokio::time::sleep(std::time::Duration::from_millis(domain::limits::UPLOAD_ABANDONED_MS)).await;

@@ -78,7 +78,7 @@ async fn measure_large_blob(options: Options, mib: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn large_blob_on_lan() {
     assert_bounded(&measure_large_blob(Options::default(), 160).await, "lan");
 }
@@ -114,7 +114,7 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn concurrent_uploads_on_lan() {
     // The uploads together are twice the bound.
     let rises = measure_concurrent_uploads(Options::default(), 4).await;
@@ -123,7 +123,7 @@ async fn concurrent_uploads_on_lan() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn concurrent_uploads_on_wan() {
     // The uploads together are twice the bound.
     let rises = measure_concurrent_uploads(wan_options(), 4).await;
@@ -131,7 +131,7 @@ async fn concurrent_uploads_on_wan() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn fetch_through_with_slow_reader() {
     let seed = scale::seed("bounded memory slow");
     let content = Content::new(seed, scale::scaled(120, 512) * PIECE_BYTES);
@@ -174,7 +174,7 @@ async fn upload_via_other_region(owner: Registry, forwarder: Registry, content: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn uploads_forwarded_over_slow_link() {
     let seed = scale::seed("bounded memory passed on");
     // The link alone needs 16 s of the default response deadline of 19 s.
@@ -223,7 +223,7 @@ async fn uploads_forwarded_over_slow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn large_blob_on_wan() {
     // The origin only sends, and the next region of the chain also receives. The blob is twice the higher bound.
     let rises = measure_large_blob(wan_options(), 352).await;

@@ -164,7 +164,7 @@ async fn cache_keeps_the_images_that_run_under_their_upstream_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn report_of_100_000_images_logs_only_its_changes() {
     let cluster = Cluster::start(1, Options::default()).await;
     push(&cluster.at(0), APP, "v1", 1).await;

@@ -49,7 +49,7 @@ async fn await_counts(cluster: &Cluster, expected: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn counts_per_region_stay_exact_through_a_loss_of_quorum() {
     let mut cluster = start(3, "100ms").await;
     tokio::join!(pull(&cluster, 0, 50), pull(&cluster, 0, 50), pull(&cluster, 1, 70), pull(&cluster, 2, 30));

@@ -109,7 +109,7 @@ async fn assert_pulls_share_downloads(testbed: &Testbed, copies: RangeInclusive<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn default_limits_admit_over_a_thousand_pulls_of_one_login() {
     let Some(testbed) = start_for_many_clients().await else { return };
     let release = publish(&testbed, HELD_LAYER_BYTES).await;
@@ -121,7 +121,7 @@ async fn default_limits_admit_over_a_thousand_pulls_of_one_login() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn default_limits_admit_over_a_thousand_uploads_of_one_login() {
     let Some(testbed) = start_for_many_clients().await else { return };
     let rollout = Rollout::push(fleet(&testbed, MANY_CLIENTS, Pace::Held), PUSHED_REPOSITORY, SMALL_LAYER_BYTES);
@@ -135,7 +135,7 @@ async fn default_limits_admit_over_a_thousand_uploads_of_one_login() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn slow_clients_pull_and_push_over_http2() {
     let options = Options { transport: HttpTransport::Http2, login: true, ..Options::default() };
     let testbed = start(Origin::Disk, options).await;
@@ -146,7 +146,7 @@ async fn slow_clients_pull_and_push_over_http2() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn rollout_from_a_bucket_shares_its_downloads() {
     // A scrub would download the blobs too.
     let settings = vec![("storage.scrub_every", "\"0s\"".to_owned())];
@@ -159,7 +159,7 @@ async fn rollout_from_a_bucket_shares_its_downloads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn rollout_in_a_region_without_the_blobs_fetches_them_once() {
     // With this profile's timeouts, a busy machine causes no election.
     let testbed = start(Origin::OtherRegion, Options { profile: "wan", ..Options::default() }).await;
@@ -200,7 +200,7 @@ async fn pulls_beyond_a_configured_limit_queue_without_starving_another_tenant()
 
 /// Behind a queue of transfers, heartbeats would arrive too late to renew a lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn blobs_are_replicated_by_other_threads_than_those_of_raft() {
     const LAYER_BYTES: u64 = 8 << 20;
     // The sender is the server of a fetch, and the client of replication during an upload.
@@ -221,7 +221,7 @@ async fn blobs_are_replicated_by_other_threads_than_those_of_raft() {
 
 /// Uploads that are opened but never sent keep their places for a while, so the later ones wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn queued_upload_is_redirected_before_its_client_times_out() {
     let settings = vec![("writes.response_max", tests::config::quoted("5s"))];
     let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;

@@ -61,7 +61,7 @@ async fn push_signed(client: &Registry) -> (Manifest, Vec<Image>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn signed_image_outlives_the_grace_period_until_it_is_purged() {
     let (cluster, cli) = start(3, Options::default()).await;
     let (near, far) = (cluster.at(0), cluster.at(2));
@@ -101,7 +101,7 @@ async fn signed_image_outlives_the_grace_period_until_it_is_purged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn repository_deletion_survives_the_leader_and_keeps_new_pushes() {
     let (mut cluster, _) = start(3, Options::default()).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

@@ -24,7 +24,7 @@ async fn offset(registry: &Registry, location: &str) -> Result<u64, RegistryErro
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn upload_resumes_at_acknowledged_offset_after_sigkill() {
     let seed = scale::seed("upload crashes");
     let content = Content::new(seed, scale::scaled(6, 64) * PIECE_BYTES + 123);
@@ -68,7 +68,7 @@ async fn upload_resumes_at_acknowledged_offset_after_sigkill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn finished_upload_survives_sigkill_and_is_retryable_anywhere() {
     let seed = scale::seed("upload crashes after 201");
     let mut cluster = Cluster::start(3, Options::default()).await;

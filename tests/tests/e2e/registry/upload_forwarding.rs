@@ -152,7 +152,7 @@ async fn check_no_head_of_line_blocking(cluster: &Cluster, seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn interrupted_forward_can_be_retried() {
     let seed = scale::seed("upload forwarding");
     let cluster = Cluster::start(2, Options::meshed()).await;

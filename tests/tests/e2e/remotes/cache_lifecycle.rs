@@ -159,7 +159,7 @@ async fn purge_frees_the_disk_and_the_prefix() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn password_outlives_the_key_that_sealed_it() {
     // A node keeps its first cluster key, and this many later ones.
     const KEYS_KEPT: usize = 32;

@@ -101,7 +101,7 @@ async fn existing_images_are_pushed_once_with_their_children() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn converges_after_outage_and_leader_change() {
     let mut setup = Setup::start(3).await;
     setup.add_mirror("").await;

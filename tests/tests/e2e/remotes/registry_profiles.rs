@@ -86,67 +86,67 @@ async fn run_table(profile: Profile) {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_distribution() {
     run_table(profiles::DISTRIBUTION).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_docker_hub() {
     run_table(profiles::DOCKER_HUB).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_harbor() {
     run_table(profiles::HARBOR).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_quay() {
     run_table(profiles::QUAY).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_gitlab() {
     run_table(profiles::GITLAB).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_ghcr() {
     run_table(profiles::GHCR).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_ecr() {
     run_table(profiles::ECR).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_ecr_public() {
     run_table(profiles::ECR_PUBLIC).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_acr() {
     run_table(profiles::ACR).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_google() {
     run_table(profiles::GOOGLE).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn works_with_artifactory() {
     run_table(profiles::ARTIFACTORY).await;
 }

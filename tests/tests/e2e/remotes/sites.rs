@@ -166,7 +166,7 @@ async fn account_reports_only_for_its_own_sites() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn site_that_stops_polling_falls_behind_in_every_region() {
     let mut cluster = Cluster::start(2, Options { login: true, ..Options::default() }).await;
     let operators = [0, 1].map(|index| operator(&cluster, index));

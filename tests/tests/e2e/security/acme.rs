@@ -299,7 +299,7 @@ async fn zone_allows_its_ca_and_a_revoked_certificate_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn certificate_is_renewed_under_faults_and_load() {
     if !has_pebble().await {
         return;

@@ -345,7 +345,7 @@ async fn check_ca_rotation(cluster: &mut Cluster, before: &TrustAnchor, old_toke
 /// A node that was down during a join and a CA rotation knows neither the new leader nor the new CA. It must still
 /// catch up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_catches_up_after_missing_join_and_ca_rotation() {
     let mut cluster = Cluster::start_with_spare(3, 1, Options::default()).await;
     cluster.kill(2);
@@ -389,7 +389,7 @@ async fn node_catches_up_after_missing_join_and_ca_rotation() {
 /// removed and its keys stolen. Until the new node applies its own admission, it trusts the members listed in the join
 /// response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn replaced_first_node_is_no_longer_trusted() {
     let mut cluster = Cluster::start_with_spare(3, 1, Options::default()).await;
     let image = Image::new(scale::seed("first node"), &[50_000]);

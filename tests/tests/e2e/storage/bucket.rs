@@ -230,7 +230,7 @@ const CONCURRENT_PULLS: usize = 8;
 
 /// Under every fault, pulls return the correct bytes and acknowledged pushes are in the bucket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn object_store_faults_lose_no_data() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };

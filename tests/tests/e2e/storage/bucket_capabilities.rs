@@ -16,7 +16,7 @@ use crate::storage::bucket::{ALLOWED_LOG_CODES, LAYER_SIZES, await_not_ready, co
 const BURST_REQUESTS: u64 = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_adapts_to_bucket_capabilities() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };
@@ -78,7 +78,7 @@ async fn node_adapts_to_bucket_capabilities() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn closing_put_continues_after_the_response_deadline() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

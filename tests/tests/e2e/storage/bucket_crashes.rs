@@ -190,7 +190,7 @@ fn orphans(server: &MinioServer, blobs: &BTreeSet<String>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn bucket_uploads_survive_sigkill_without_orphans() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

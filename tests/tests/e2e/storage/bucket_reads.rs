@@ -68,7 +68,7 @@ async fn disk_cache_serves_blobs_without_bucket() {
 
 /// Clients in the configured networks are redirected for large blobs. The node serves all other requests itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn large_blob_pulls_redirect_to_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(mut server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

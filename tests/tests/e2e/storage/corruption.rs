@@ -127,7 +127,7 @@ async fn check_all_corruptions(len: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn corrupt_multi_chunk_blob_is_repaired_and_never_served() {
     check_all_corruptions(scale::scaled(3, 16) * PIECE_BYTES + 4321).await;
 }
@@ -152,7 +152,7 @@ async fn get_text(cluster: &Cluster, region: usize, path: &str) -> String {
 /// If all blobs are missing, the disk is probably not mounted. The node marks nothing as lost, serves through other
 /// regions, and reports the problem until the operator confirms the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn loss_of_all_blobs_requires_operator_confirmation() {
     const CONFIRM_COMMAND: &str = "cluster-cli sync --confirm-loss";
     let seed = scale::seed("corruption loss");
@@ -223,7 +223,7 @@ fn corrupt_manifest_pages(state: &Path) {
 
 /// The state file opens, but log replay hits corrupt pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn corrupt_state_during_replay_is_repaired_without_a_restart() {
     let allowed = vec!["state_rows_corrupt", "diverged_leader_stepping_down"];
     let mut cluster = Cluster::start(3, Options { allowed, ..Options::default() }).await;
@@ -265,7 +265,7 @@ async fn corrupt_state_during_replay_is_repaired_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn state_corrupted_during_downtime_gives_no_false_404() {
     const TAG: &str = "a-tag-that-is-easy-to-find";
     let allowed = vec!["state_rows_corrupt", "diverged_leader_stepping_down", "unfit_leader_stepping_down"];

@@ -169,7 +169,7 @@ async fn check_leader_blob_stall(cluster: &mut Cluster, image: &Image) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leader_serves_pulls_and_restarts_after_log_fsync_failure() {
     if let Some((cluster, _)) = check_leader_fsync_failure("raft.redb").await {
         cluster.finish().await;
@@ -177,7 +177,7 @@ async fn leader_serves_pulls_and_restarts_after_log_fsync_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leader_steps_down_on_state_fsync_failure_or_blob_stall() {
     if let Some((mut cluster, image)) = check_leader_fsync_failure("state.redb").await {
         check_leader_blob_stall(&mut cluster, &image).await;
@@ -223,7 +223,7 @@ async fn start_on_small_disk() -> Option<(Cluster, Disk)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cache_makes_room_for_pushes() {
     let Some((mut cluster, disk)) = start_on_small_disk().await else { return };
     let source = SourceRegistry::start().await;
@@ -301,7 +301,7 @@ async fn assert_all_is_served(registry: &Registry, image: &Image, manifests: &[M
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn full_disk_serves_pulls_across_restarts_and_recovers() {
     let seed = scale::seed("disk brimful");
     let Some((mut cluster, disk)) = start_on_small_disk().await else { return };

@@ -199,7 +199,7 @@ async fn power_cut_loses_no_acknowledged_write() {
 
 /// With a bucket, the disk holds only staged uploads and multipart markers instead of the blobs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn power_cut_loses_no_acknowledged_write_with_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

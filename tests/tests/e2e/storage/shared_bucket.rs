@@ -100,7 +100,7 @@ async fn start(server: &MinioServer) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn regions_may_share_a_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
@@ -207,7 +207,7 @@ async fn check_inheritance(cluster: &mut Cluster, server: &MinioServer, tags: &[
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn blob_in_a_shared_bucket_only_is_at_risk_with_either_region() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
@@ -225,7 +225,7 @@ async fn blob_in_a_shared_bucket_only_is_at_risk_with_either_region() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn failed_pull_reveals_a_loss_in_the_part_of_a_region_that_is_down() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };

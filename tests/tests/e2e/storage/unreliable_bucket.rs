@@ -80,7 +80,7 @@ async fn unanswered_requests_fail_no_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn slow_bucket_recovers_from_an_outage() {
     let Some(fixture) = Fixture::start(1).await else { return };
     let outage = async {
@@ -93,7 +93,7 @@ async fn slow_bucket_recovers_from_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn other_region_waits_for_the_bucket_of_the_only_holder() {
     let Some(fixture) = Fixture::start(2).await else { return };
     Operator(fixture.cluster.regions[0].endpoint()).run(&format!("pause {}", NAMES[1])).await;

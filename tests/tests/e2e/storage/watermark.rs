@@ -81,7 +81,7 @@ async fn reverted_metadata_is_repaired_from_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reverted_metadata_is_accepted_without_a_backup() {
     let (mut cluster, _) = revert_metadata().await;
     run_offline(&cluster.regions[0], &["recover", "--yes"]);
@@ -113,7 +113,7 @@ async fn reverted_blob_volume_is_refilled_without_a_confirmation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_stops_every_former_member_of_the_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
@@ -140,7 +140,7 @@ async fn restore_stops_every_former_member_of_the_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn refused_watermark_is_reported_until_it_is_written() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
@@ -165,7 +165,7 @@ async fn refused_watermark_is_reported_until_it_is_written() {
 
 /// The two machines never run together, so only the bucket tells them apart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn moved_node_continues_and_its_former_machine_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
@@ -185,7 +185,7 @@ async fn moved_node_continues_and_its_former_machine_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn fresh_clone_on_the_same_bucket_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
@@ -200,7 +200,7 @@ async fn fresh_clone_on_the_same_bucket_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn part_of_a_former_member_can_be_deleted_once_it_is_reported_unused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };

@@ -429,7 +429,7 @@ async fn store_with_paused_repair_confirms_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn decommission_is_paged_and_repairs_the_remaining_region() {
     let folder = folder();
     let count = domain::limits::DECOMMISSION_BLOBS_MAX + 10;

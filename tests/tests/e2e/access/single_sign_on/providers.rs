@@ -85,7 +85,7 @@ async fn check_revocation(setup: &Setup, provider: &str) {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn every_provider_works_with_the_flags_in_the_manual() {
     let mut setup = Setup::new(1, "").await;
     for profile in PROVIDERS {
@@ -135,7 +135,7 @@ async fn groups_overage_refuses_the_login_and_revokes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn dex_renews_only_the_newest_helper_login() {
     let mut setup = Setup::new(1, "").await;
     setup.switch_to(&DEX, &flags_for(&DEX)).await;

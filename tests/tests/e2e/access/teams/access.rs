@@ -249,7 +249,7 @@ async fn previous_secret_works_only_during_the_overlap() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn last_use_reaches_the_other_regions() {
     let fixture = Fixture::start(2).await;
     fixture.add_robot("ci").await.get("/whoami").await;

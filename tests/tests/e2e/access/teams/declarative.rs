@@ -57,7 +57,7 @@ async fn apply_as(cluster: &Cluster, role: &str, file: &str, flags: &str) -> (i3
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn file_creates_robots_and_everything_that_names_them() {
     let cluster = start(1).await;
     let operator = owner(&cluster);
@@ -89,7 +89,7 @@ async fn file_creates_robots_and_everything_that_names_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn only_a_change_of_a_role_needs_an_owner() {
     let cluster = start(1).await;
     let operator = owner(&cluster);
@@ -113,7 +113,7 @@ async fn only_a_change_of_a_role_needs_an_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn file_manages_upstreams_and_mirrors_with_their_passwords() {
     let options = Options { allowed: vec!["upstream_failing", "mirror_failing"], ..Options::default() };
     let (cluster, source) = tokio::join!(Cluster::start(1, options), SourceRegistry::in_memory());

@@ -83,7 +83,7 @@ async fn refusals_of_a_team_robot_are_shown_to_its_team() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn advice_at_each_kind_of_quota_works() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "q").await;

@@ -40,7 +40,7 @@ async fn publish(drill: &mut Drill, tag: &str, image: &Image) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn restore_of_a_level_13_backup_pauses_jobs_and_names_their_lost_secrets() {
     let mut options = options();
     options.settings.push(("raft.format_level_max", "13".to_owned()));
@@ -96,7 +96,7 @@ async fn restore_of_a_level_13_backup_pauses_jobs_and_names_their_lost_secrets()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn drill_contacts_nothing_and_fences_nobody() {
     let mut drill = Drill::new(Cluster::start(2, options()).await).await;
     let other = SourceRegistry::start().await;

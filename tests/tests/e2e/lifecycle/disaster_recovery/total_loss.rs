@@ -134,7 +134,7 @@ async fn newer_export_decides_the_tags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
     let mut site = Site::start().await;
     site.move_tags().await;
@@ -159,7 +159,7 @@ async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn older_export_does_not_undo_a_newer_one() {
     let mut site = Site::start().await;
     site.drill.follow("Take a backup").await;
@@ -186,7 +186,7 @@ async fn older_export_does_not_undo_a_newer_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn retention_keeps_the_newest_tags_after_a_restore() {
     let mut site = Site::start().await;
     site.cli("policy set ci --retention last=9").await;
@@ -212,7 +212,7 @@ async fn retention_keeps_the_newest_tags_after_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pruning_import_announces_only_the_deletions_that_immutability_permits() {
     let mut site = Site::start().await;
     site.cli("policy set team --immutable-tags 'x*'").await;

@@ -43,7 +43,7 @@ async fn assert_refused(cluster: &Cluster, index: usize, token: &str, flags: &st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_admits_five_members_with_distinct_names() {
     let names = ["paris-1", "paris-2", "paris-3", "paris-4", "paris-5", "paris-6"];
     let layout = names.map(|name| Member::new("paris", name)).to_vec();
@@ -77,7 +77,7 @@ async fn region_admits_five_members_with_distinct_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn siblings_must_have_the_same_storage() {
     const CANDIDATE: usize = 2;
     let Some(bucket) = Bucket::start_or_skip() else { return };

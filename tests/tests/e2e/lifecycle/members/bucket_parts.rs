@@ -11,7 +11,7 @@ use super::{BUCKET, Bucket, REMOVAL_LOG_CODES, await_success, operator, pull, pu
 use crate::storage::bucket::{config_path, hex, run_store_command};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn store_moves_once_the_unused_part_is_deleted() {
     let Some(bucket) = Bucket::start_or_skip() else { return };
     let options = Options { layout: PARIS[..2].to_vec(), allowed: REMOVAL_LOG_CODES.to_vec(), ..Options::default() };

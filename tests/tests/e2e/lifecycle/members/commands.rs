@@ -14,7 +14,7 @@ use super::{REMOVAL_LOG_CODES, await_json, await_success, column, member_names, 
 const VIRGINIA: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn commands_select_a_member_or_its_whole_region() {
     let layout = [&PARIS[..], &[Member::plain("virginia"), Member::witness("oslo")]].concat();
     let options = Options { layout, allowed: REMOVAL_LOG_CODES.to_vec(), ..Options::default() };

@@ -155,13 +155,13 @@ async fn check_first_member_leaves(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn clients_of_disks_stay_in_their_region() {
     clients_stay_in_their_region(options()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn clients_of_a_bucket_stay_in_their_region() {
     let Some(bucket) = Bucket::start_or_skip() else { return };
     clients_stay_in_their_region(bucket.configure(options())).await;

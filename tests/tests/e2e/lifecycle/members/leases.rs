@@ -31,7 +31,7 @@ async fn suspensions(cluster: &Cluster, index: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn writes_wait_only_for_serving_members_and_only_once() {
     let layout = [&PARIS[..2], &VIRGINIA[..2]].concat();
     let options = Options { layout, profile: "wan", durability: "local", ..Options::default() };

@@ -27,7 +27,7 @@ fn options() -> Options {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn every_member_redirects_to_the_object_of_a_sibling() {
     let Some(bucket) = Bucket::start_or_skip() else { return };
     let settings = vec![("storage.bucket_redirect", "[\"127.0.0.0/8\"]".to_owned())];
@@ -67,7 +67,7 @@ async fn upload_round_robin(cluster: &Cluster, first: usize, layer: &Content) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn burst_of_uploads_succeeds_with_each_request_at_another_member() {
     let cluster = Cluster::start(PARIS.len(), options()).await;
     let layers: Vec<Content> = (1..=BURST_UPLOADS).map(|seed| Content::new(seed, 3 * CHUNK_BYTES)).collect();

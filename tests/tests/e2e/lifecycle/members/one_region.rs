@@ -116,7 +116,7 @@ async fn push_to_disks_survives_the_loss_of_the_receiving_zone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn push_to_a_bucket_survives_the_loss_of_the_receiving_zone() {
     let Some(bucket) = Bucket::start_or_skip() else { return };
     survives_the_loss_of_a_zone(bucket.configure(options())).await;

@@ -123,13 +123,13 @@ async fn check_siblings_are_no_second_region(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_of_disks_receives_a_blob_once_and_counts_once() {
     regions_are_the_unit_of_replication(options()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_with_a_bucket_receives_a_blob_once_and_counts_once() {
     let Some(bucket) = Bucket::start_or_skip() else { return };
     regions_are_the_unit_of_replication(bucket.configure(options())).await;

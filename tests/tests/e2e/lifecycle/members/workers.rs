@@ -45,7 +45,7 @@ async fn await_worker(paris: &Operator, (command, field): (&str, &str), member: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn sibling_continues_the_work_of_a_killed_member() {
     let layout = vec![Member::plain("paris"), VIRGINIA[0], VIRGINIA[1]];
     let allowed = vec!["import_failed", "mirror_stalled", "mirror_failing", "mirror_images_failed"];

@@ -182,7 +182,7 @@ async fn three_pods(api: &ApiServer) -> [Node; 3] {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn creator_with_a_lost_volume_waits_for_its_siblings_and_replaces_itself() {
     let api = ApiServer::start(3).await;
     let mut pods = three_pods(&api).await;
@@ -199,7 +199,7 @@ async fn creator_with_a_lost_volume_waits_for_its_siblings_and_replaces_itself()
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn scaling_below_the_quorum_fails_readiness_until_it_is_undone() {
     let api = ApiServer::start(3).await;
     let mut pods = three_pods(&api).await;
@@ -213,7 +213,7 @@ async fn scaling_below_the_quorum_fails_readiness_until_it_is_undone() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn one_corrected_pod_creates_the_cluster_without_its_siblings() {
     let api = ApiServer::start(2).await;
     let [mut first, mut last] = pods(&api);
@@ -224,7 +224,7 @@ async fn one_corrected_pod_creates_the_cluster_without_its_siblings() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn holder_of_a_last_replica_is_replaced_only_with_its_blobs() {
     let paris = first_region();
     let [mut virginia, mut tokyo] = ["virginia", "tokyo"].map(|region| further_region(region, &paris));

@@ -187,7 +187,7 @@ async fn attempt_change(visitor: &Visitor, url: &str, query: &str) -> HttpRespon
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn every_route_answers_each_role_as_listed() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let visitors = [
@@ -236,7 +236,7 @@ fn without_times(html: &str) -> String {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pages_of_a_tenant_are_the_same_with_and_without_another_tenant() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let tenant = site.user("web-dev").await;

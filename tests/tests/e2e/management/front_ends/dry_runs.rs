@@ -46,7 +46,7 @@ async fn check_deletion(site: &Site, driver: Driver, repository: &str, rule: &st
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
     let site = Site::start("").await;
     let fixture = &site.fixture;
@@ -102,7 +102,7 @@ async fn preview_of_a_copy_names_no_hidden_repository() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn copy_is_previewed_while_one_of_three_regions_is_down() {
     let mut fixture = Fixture::start(3).await;
     for (seed, repository, tag) in [(1, "prod", "first"), (2, "prod", "second"), (3, "staging", "v1")] {

@@ -91,7 +91,7 @@ async fn sparse_manifest_reveals_no_blob_of_another_repository() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn each_region_reports_what_it_still_lacks() {
     let test = Fixture::start(3, Options { durability: "local", ..Options::default() }).await;
     let await_complete = async |tag| {

@@ -45,7 +45,7 @@ fn select(value: &Value, pointer: &str, fields: &str) -> Value {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn figures_equal_those_of_the_cli_at_the_same_revision() {
     let fixture = Fixture::start(2).await;
     // These give the second region a backlog that stays.

@@ -87,7 +87,7 @@ async fn stored_password_cannot_be_read_or_sent_elsewhere() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn failing_registry_is_a_warning_and_a_metric() {
     let (fixture, source) = start_with_remotes(1).await;
     source.inject(Match::any(), Fault::Status(503));
@@ -107,7 +107,7 @@ async fn failing_registry_is_a_warning_and_a_metric() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn activity_of_other_regions_is_included() {
     let (fixture, _source) = start_with_remotes(2).await;
     let other = fixture.cluster.at(1);

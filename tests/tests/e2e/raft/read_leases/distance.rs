@@ -20,7 +20,7 @@ async fn await_lease(operator: &Operator, region: &str, timeout: Duration, check
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn slow_link_is_shown_and_lengthens_no_lease_of_a_near_region() {
     // The short window returns the pinned leadership after an election on a busy machine.
     let settings = vec![("raft.leader_placement_window", "\"1s\"".to_owned())];

@@ -37,7 +37,7 @@ fn assert_suspended_from_first_write(counts: &[u64]) {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn killed_holder_delays_writes_once() {
     let mut cluster = start(options()).await;
     let mut counts = Vec::new();
@@ -52,7 +52,7 @@ async fn killed_holder_delays_writes_once() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn flapping_holder_delays_writes_once() {
     let cluster = start(options()).await;
     let (holder, mut counts) = (&cluster.regions[HOLDER], Vec::new());
@@ -69,7 +69,7 @@ async fn flapping_holder_delays_writes_once() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn partitioned_holder_stops_answering_before_a_write_succeeds() {
     let short = || "\"300ms\"".to_owned();
     let last_region_settings = vec![("reads.strict_wait_max", short()), ("reads.failover_wait_max", short())];
@@ -108,7 +108,7 @@ async fn await_holder_state(cluster: &Cluster, states: &[&'static str]) -> &'sta
 /// Only a returned lease is ever `declined`, so a slow machine cannot make this pass. It can miss that state, which
 /// becomes `unreachable` after one lease, and then the test repeats the restart.
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn holder_returns_its_lease_on_sigterm() {
     let mut cluster = start(options()).await;
     let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -85,7 +85,7 @@ async fn every_read_reflects_the_preceding_write() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reads_wait_for_exactly_the_writes_that_affect_them() {
     let (cluster, far, image) = start().await;
     reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revision(&cluster, &far, &image).await;

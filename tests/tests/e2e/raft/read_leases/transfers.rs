@@ -23,7 +23,7 @@ async fn freeze_holder(cluster: &Cluster, leader: usize) -> &Region {
 ///
 /// The attempt is repeated if the machine is too slow, or if a pending write makes the transfer outwait the lease.
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reads_after_a_transfer_do_not_wait_for_a_frozen_holder() {
     let cluster = Cluster::start(3, options()).await;
     let digest = move_tag(&cluster, 0, 1).await;
@@ -52,7 +52,7 @@ async fn reads_after_a_transfer_do_not_wait_for_a_frozen_holder() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn failed_holder_gets_no_leadership_and_transfers_do_not_lengthen_its_suspension() {
     let cluster = Cluster::start(3, options()).await;
     let leader = &cluster.regions[0];

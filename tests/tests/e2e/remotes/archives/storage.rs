@@ -87,7 +87,7 @@ async fn directory_import_copies_all_intact_manifests_and_names_broken_blobs() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn bucket_import_copies_all_intact_manifests_and_names_broken_blobs() {
     let (directory, storage) = (tempfile::tempdir().unwrap(), Storage::new());
     let Some(minio) = MinioServer::start_or_skip(directory.path(), &["old"]) else { return };

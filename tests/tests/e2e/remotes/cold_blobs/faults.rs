@@ -23,7 +23,7 @@ async fn cut_download_resumes_within_the_same_response() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn wrong_bytes_yield_no_complete_body_and_no_row() {
     let fixture = Fixture::start(2).await;
     let short = |body: &'static str| Fault::Respond { status: 200, headers: Vec::new(), body: body.into() };
@@ -48,7 +48,7 @@ async fn wrong_bytes_yield_no_complete_body_and_no_row() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn upstream_failure_is_never_reported_as_a_missing_blob() {
     let fixture = Fixture::start(1).await;
     for (upstream, expected) in [(500, 503), (429, 429)] {
@@ -60,7 +60,7 @@ async fn upstream_failure_is_never_reported_as_a_missing_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn followers_resume_with_one_request_after_losing_a_fetcher_that_also_led() {
     let mut fixture = Fixture::start(3).await;
     let (leader, gate) = (fixture.cluster.leader().await, fixture.hold());
@@ -78,7 +78,7 @@ async fn followers_resume_with_one_request_after_losing_a_fetcher_that_also_led(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn follower_takes_over_the_lease_of_a_killed_fetcher() {
     let mut fixture = Fixture::start(3).await;
     let (fetcher, gate) = (fixture.cluster.follower().await, fixture.hold());
@@ -91,7 +91,7 @@ async fn follower_takes_over_the_lease_of_a_killed_fetcher() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn blob_whose_only_holder_is_down_is_fetched_again() {
     let mut fixture = Fixture::start(3).await;
     let holder = fixture.cluster.follower().await;
@@ -121,7 +121,7 @@ async fn response_continues_from_the_upstream_when_the_only_replica_is_corrupt()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_without_a_quorum_serves_a_cold_blob_and_records_nothing() {
     let mut fixture = Fixture::start(3).await;
     (1..3).for_each(|region| fixture.cluster.kill(region));
@@ -172,7 +172,7 @@ async fn await_spools(fixture: &Fixture, expected: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn interrupted_download_is_listed_and_ends_with_its_upstream() {
     let mut fixture = Fixture::start(1).await;
     let _gate = fixture.hold();
@@ -191,7 +191,7 @@ async fn interrupted_download_is_listed_and_ends_with_its_upstream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn running_download_ends_when_residency_bars_its_region() {
     let fixture = Fixture::start(2).await;
     let gate = fixture.hold();

@@ -12,7 +12,7 @@ use tests::source_registry::Match;
 use super::{Fixture, LAYER_BYTES};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn sixty_cold_pulls_in_three_regions_cost_one_download() {
     let fixture = &Fixture::start(3).await;
     let image = &Image::from_layers(1, std::slice::from_ref(&fixture.layer));

@@ -46,7 +46,7 @@ impl Fleet {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn reverted_centre_that_has_passed_its_old_revision_only_adds_tags_until_resume() {
     let mut fleet = Fleet::with_flags("--follow --prune").await;
     let old = fleet.release("prod", 1).await;
@@ -82,7 +82,7 @@ async fn reverted_centre_that_has_passed_its_old_revision_only_adds_tags_until_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn scheduled_import_continues_once_its_recovered_source_has_the_lost_image_again() {
     let central = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     central.at(0).push_image(APP, "prod", &Image::new(1, &[1000])).await.unwrap();
@@ -104,7 +104,7 @@ async fn scheduled_import_continues_once_its_recovered_source_has_the_lost_image
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn stale_node_moves_no_tag_back_and_raises_no_alarm() {
     let central = Cluster::start(3, Options { login: true, ..Options::meshed().with_short_failover_wait() }).await;
     central.make_leader(0).await;

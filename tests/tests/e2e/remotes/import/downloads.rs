@@ -109,7 +109,7 @@ async fn attempts_that_make_progress_never_fail_an_image() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn finished_blobs_do_not_expire_during_a_slow_download() {
     let test = Migration::new().await;
     test.cli.run(&["policy", "set", "", "--gc-grace", "16s", "--yes"].join(" ")).await;

@@ -53,7 +53,7 @@ async fn outdated_head_is_found_by_verify_and_repaired_by_sync_and_finish() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn failing_referrers_api_fails_no_image_and_is_never_verified() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let image = test.seed("app", "v1", 1).await;

@@ -96,7 +96,7 @@ async fn import_with_kills(
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn import_of_each_dialect_survives_the_loss_of_its_worker() {
     let mut cluster = Cluster::start(3, Options { allowed: vec![ANY_CODE], ..Options::default() }).await;
     let source = SourceRegistry::start().await;

@@ -149,7 +149,7 @@ async fn source_that_leads_to_this_cluster_does_not_loop() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cutover_under_load_loses_no_push_and_restores_no_deleted_tag() {
     let fixture = imported(if is_full_size() { 3 } else { 1 }).await;
     let (registry, is_done) = (fixture.cluster.round_robin(), Cell::new(false));
@@ -212,7 +212,7 @@ async fn fallback_observes_the_filters_of_the_import() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_without_quorum_does_not_report_an_empty_list() {
     let mut fixture = imported(3).await;
     fixture.run("import cutover old").await;

@@ -60,7 +60,7 @@ async fn last_tag_list_survives_a_restart_and_goes_with_its_upstream() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn every_region_has_the_last_tag_list_after_a_restart() {
     let mut fixture = Fixture::start(3, Options::default()).await;
     fixture.configure("").await;

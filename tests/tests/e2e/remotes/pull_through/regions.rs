@@ -8,7 +8,7 @@ use tests::source_registry::Match;
 use super::{Fixture, TAG, assert_serves, image};
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn sixty_cold_pulls_download_a_manifest_once() {
     let fixture = Fixture::start(3, Options::default()).await;
     fixture.source.put_manifest("app", "latest", &image(1).manifest).await;
@@ -21,7 +21,7 @@ async fn sixty_cold_pulls_download_a_manifest_once() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn only_the_via_region_contacts_the_upstream() {
     let mut fixture = Fixture::start(3, Options::default()).await;
     let (leader, via) = (fixture.cluster.leader().await, fixture.cluster.follower().await);
@@ -36,7 +36,7 @@ async fn only_the_via_region_contacts_the_upstream() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn region_without_quorum_fetches_for_itself() {
     let mut fixture = Fixture::start(3, Options::default().with_short_failover_wait()).await;
     fixture.configure("--ttl 0s").await;

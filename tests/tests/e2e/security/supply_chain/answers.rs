@@ -227,7 +227,7 @@ async fn check_import(site: &Site) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn search_names_the_regions_that_used_an_image() {
     let mut site = Site::start(3).await;
     let paris = site.fixture.cli.clone();

@@ -120,7 +120,7 @@ fn buried_signature(key: &SigningKey, subject: &Manifest) -> Attachment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn only_a_verified_signature_moves_a_guarded_tag() {
     let test = Gated::start(2, Options::default()).await;
     test.cli.run("gate set team --tags prod-* --signed-by release").await;

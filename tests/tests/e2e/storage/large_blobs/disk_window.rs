@@ -17,7 +17,7 @@ const LAYER_BYTES: u64 = SMALL_DISK_BYTES + 8 * MIB + 17;
 
 /// The second region gets the layer as a stream, and the third fetches it after its commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn layer_is_pushed_past_a_frozen_region_which_then_fetches_it() {
     let Some(fixture) = Fixture::start(3, Stores::BucketsWithSmallDisks).await else { return };
     let layer = Content::new(1, LAYER_BYTES);
@@ -39,7 +39,7 @@ async fn layer_is_pushed_past_a_frozen_region_which_then_fetches_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn layer_is_pulled_through_a_region_that_lacks_it() {
     let Some(fixture) = Fixture::start(2, Stores::BucketsWithSmallDisks).await else { return };
     let layer = Content::new(1, LAYER_BYTES);
@@ -56,7 +56,7 @@ async fn layer_is_pulled_through_a_region_that_lacks_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cache_serves_a_fast_a_slow_and_a_late_client() {
     let Some(fixture) = Fixture::start(1, Stores::BucketsWithSmallDisks).await else { return };
     let layer = Content::new(1, LAYER_BYTES);
@@ -95,7 +95,7 @@ async fn cache_serves_a_fast_a_slow_and_a_late_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn import_downloads_a_layer_once() {
     let Some(fixture) = Fixture::start(1, Stores::BucketsWithSmallDisks).await else { return };
     let layer = Content::new(1, LAYER_BYTES);

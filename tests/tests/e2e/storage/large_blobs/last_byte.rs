@@ -26,19 +26,19 @@ async fn assert_little_work_is_left(stores: Stores) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn three_regions_with_disks_store_a_layer_while_it_arrives() {
     assert_little_work_is_left(Stores::Disks).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn three_regions_with_buckets_store_a_layer_while_it_arrives() {
     assert_little_work_is_left(Stores::Buckets).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn slow_bucket_of_a_required_region_slows_the_body() {
     let Some(fixture) = Fixture::start(2, Stores::Buckets).await else { return };
     fixture.bucket_links[1].throttle(4 * MIB);

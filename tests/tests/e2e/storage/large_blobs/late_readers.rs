@@ -90,7 +90,7 @@ impl ColdCache {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn late_clients_need_no_second_download_if_the_disk_has_space() {
     let Some(cache) = ColdCache::start(Stores::Buckets, 300 * MIB).await else { return };
     cache.read_staggered(2 * MIB).await;
@@ -100,7 +100,7 @@ async fn late_clients_need_no_second_download_if_the_disk_has_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn late_clients_share_a_second_download_if_the_disk_is_small() {
     let Some(cache) = ColdCache::start(Stores::BucketsWithSmallDisks, SMALL_DISK_BYTES).await else { return };
     tokio::join!(cache.read(20 * MIB), cache.read(20 * MIB), cache.read_staggered(1));
@@ -111,7 +111,7 @@ async fn late_clients_share_a_second_download_if_the_disk_is_small() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn refused_second_download_is_logged_and_its_clients_wait_for_the_first() {
     let Some(cache) = ColdCache::start(Stores::BucketsWithSmallDisks, SMALL_DISK_BYTES).await else { return };
     cache.source.inject_times(Match::blobs().get(), 1, Fault::Status(404));

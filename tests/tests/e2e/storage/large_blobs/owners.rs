@@ -34,7 +34,7 @@ async fn cancel_broken(upload: &Upload<'_>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn copies_of_a_broken_upload_are_listed_and_obey_residency() {
     let Some(mut fixture) = Fixture::start(3, Stores::Buckets).await else { return };
     let registry = fixture.cluster.at(0);
@@ -68,7 +68,7 @@ async fn copies_of_a_broken_upload_are_listed_and_obey_residency() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn copy_ends_with_an_upload_that_was_cancelled_while_its_region_was_down() {
     let Some(mut fixture) = Fixture::start(3, Stores::Disks).await else { return };
     let registry = fixture.cluster.at(0);
@@ -86,7 +86,7 @@ async fn copy_ends_with_an_upload_that_was_cancelled_while_its_region_was_down()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
     let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     let registry = fixture.cluster.at(0);
@@ -106,7 +106,7 @@ async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn status_names_a_layer_that_cannot_fit_on_a_disk() {
     let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     let layer = Content::new(1, SMALL_DISK_BYTES + 8 * MIB);
@@ -128,7 +128,7 @@ async fn status_names_a_layer_that_cannot_fit_on_a_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn local_push_takes_the_space_of_a_background_copy() {
     let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     let (remote, local) = (fixture.cluster.at(0), fixture.cluster.at(2));
@@ -143,7 +143,7 @@ async fn local_push_takes_the_space_of_a_background_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn local_push_takes_the_space_of_a_background_fetch() {
     let Some(mut fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     fixture.cluster.stop(2).await;
@@ -180,7 +180,7 @@ async fn fill_trash(fixture: &Fixture, repository: &str, bytes: u64, first_seed:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn operators_trash_cannot_fill_the_disk() {
     let Some(fixture) = Fixture::start(1, Stores::DisksWithOneSmall).await else { return };
     fixture.run("policy set team --quota 12MiB --trash 7d").await;
@@ -194,7 +194,7 @@ async fn operators_trash_cannot_fill_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn operators_trash_cannot_fill_the_disk_of_another_region() {
     let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     fixture.run("policy set team --quota 12MiB --trash 7d").await;
@@ -212,7 +212,7 @@ async fn operators_trash_cannot_fill_the_disk_of_another_region() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn operators_trash_cannot_fill_the_backlog_of_another_region() {
     let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     fixture.run("policy set team --quota 12MiB --trash 7d").await;

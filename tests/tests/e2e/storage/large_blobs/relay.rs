@@ -22,7 +22,7 @@ async fn bytes_into_tokyo(fixture: &Fixture, repository: &str, seed: u64) -> u64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn relay_obeys_placement_residency_pauses_and_bandwidth_limits() {
     let Some(mut fixture) = Fixture::start(3, Stores::Disks).await else { return };
     let cases = [
@@ -54,7 +54,7 @@ async fn relay_obeys_placement_residency_pauses_and_bandwidth_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cancelled_and_mismatched_uploads_leave_nothing_in_any_region() {
     let Some(fixture) = Fixture::start(3, Stores::Buckets).await else { return };
     let minio = fixture.minio.as_ref().expect("the regions have buckets");

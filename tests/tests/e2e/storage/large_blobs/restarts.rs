@@ -62,13 +62,13 @@ async fn kill_and_restart(fixture: &mut Fixture, regions: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn progress_on_disks_survives_the_restart_of_any_node() {
     assert_progress_survives(Stores::Disks).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn progress_in_buckets_survives_the_restart_of_any_node() {
     assert_progress_survives(Stores::Buckets).await;
 }

@@ -126,7 +126,7 @@ fn disk_satisfies_backend_contract() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn in_memory_bucket_satisfies_backend_contract() {
     let objects = Arc::new(InMemory::new());
     let bucket = Bucket::new(objects.clone(), "some/where").unwrap();

@@ -88,7 +88,7 @@ async fn wait_for_same_state(nodes: &[TestNode]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn linearizable_read_sees_writes_from_other_nodes() {
     let root = tempfile::tempdir().unwrap();
     let nodes = cluster(root.path(), 3).await;
@@ -169,7 +169,7 @@ async fn proposals_over_node_limit_wait() {
 
 /// Each command looks up thousands of children, so forwarded proposals arrive faster than the leader applies them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn proposals_over_leader_limit_are_refused_as_busy() {
     let root = tempfile::tempdir().unwrap();
     let nodes = cluster(root.path(), 1).await;
@@ -296,7 +296,7 @@ async fn stopped_leader_is_replaced_and_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn node_behind_purged_log_catches_up_by_snapshot() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;
@@ -481,7 +481,7 @@ async fn replace_node(peer: &TestNode, root: &std::path::Path, region: &str, los
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn diverged_leader_steps_down_and_majority_continues() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;

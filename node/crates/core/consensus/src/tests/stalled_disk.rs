@@ -58,7 +58,7 @@ async fn wait_for_new_leader(nodes: &[TestNode], old: usize, cordoned: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn leader_with_stalled_disk_steps_down() {
     let root = tempfile::tempdir().expect("folder");
     let nodes = cluster(root.path(), 3).await;
@@ -94,7 +94,7 @@ async fn leader_with_stalled_disk_steps_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn followers_with_stalled_log_do_not_count_for_quorum() {
     let root = tempfile::tempdir().expect("folder");
     let nodes = cluster(root.path(), 3).await;

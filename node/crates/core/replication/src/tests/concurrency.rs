@@ -10,7 +10,7 @@ use crate::tests::fetch::{MIB, collect, content, read, received, two_nodes, unti
 
 /// A holder without a free slot is healthy. It must not be marked as failed or abort a running response.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn running_read_waits_for_busy_holder() {
     let (cluster, a, b) = two_nodes().await;
     let bytes = content(14 * MIB, 60);

@@ -95,7 +95,7 @@ async fn corrupt_last_replica_is_kept_and_serves_intact_chunks() {
 
 /// Each node sees the other's row and reports its own replica lost. The Raft log order decides which was the last.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn one_of_two_corrupt_replicas_stays_in_service() {
     let (cluster, a, b) = two_nodes().await;
     let bytes = content(3 * MIB, 52);
@@ -160,7 +160,7 @@ async fn corrupt_replica_does_not_replace_repairing_push() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn direct_read_falls_back_to_new_local_replica() {
     let (cluster, a, b) = two_nodes().await;
     let bytes = content(16 * MIB, 55);

@@ -25,7 +25,7 @@ fn open_files(root: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pulls_without_quorum_keep_bounded_replicas() {
     let (cluster, a, b) = two_nodes().await;
     let mut pushed = Vec::new();

@@ -405,7 +405,7 @@ fn bytes_received(by: &Node, from: &Node) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn origin_sends_relayed_blob_about_once() {
     let cluster = TestCluster::new();
     let origin = Node::start(&cluster, 1).await;

@@ -14,7 +14,7 @@ const BANDWIDTH: u64 = 1024;
 
 /// Three large throttled fetches must not fill the HTTP/2 window that a fetch-through also uses.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn throttled_fetches_do_not_delay_pull() {
     let cluster = TestCluster::new();
     cluster.change(|rows| rows.connections = Some(Default::default()));

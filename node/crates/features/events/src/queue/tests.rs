@@ -54,7 +54,7 @@ fn run(
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn long_outage_keeps_all_events_with_bounded_memory() {
     let (rows, days) = (events(5_000, 3), 3 * 86_400);
     for status in [DeliveryStatus::UNREACHABLE, DeliveryStatus(500), DeliveryStatus(401), DeliveryStatus(503)] {

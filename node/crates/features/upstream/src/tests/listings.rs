@@ -88,7 +88,7 @@ async fn catalog_below_the_namespace_replaces_one_at_the_root() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn endless_pages_are_an_error() {
     let scripts: [fn(&Received) -> Reply; 3] = [
         |_| page(&[], "same"),

@@ -80,7 +80,7 @@ async fn pull_gate_fetches_signatures_in_every_form() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn cached_platforms_are_scanned_before_they_are_served() {
     let (test, upstream) = start(1).await;
     let mut worker = Scanner::start(&test.cluster).await;
@@ -126,7 +126,7 @@ async fn promotion_from_a_cache_fetches_platforms_and_signatures() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pull_outside_a_strict_placement_has_its_signature_fetched_inside() {
     let (test, upstream) = start(2).await;
     let placement = "policy set team --placement virginia --residency strict";

@@ -63,7 +63,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn failed_chunk_is_undone_although_the_bucket_has_its_bytes() {
     let offset = 19 * MIB + 5;
     let fixture = Fixture::at(offset).await;
@@ -88,7 +88,7 @@ async fn upload_survives_a_restart_without_its_first_bytes() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn unannounced_algorithm_is_computed_from_the_bucket() {
     Fixture::at(70 * MIB).await.assert_commits(Algorithm::Sha512).await;
 }

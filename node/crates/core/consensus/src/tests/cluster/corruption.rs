@@ -219,7 +219,7 @@ async fn corrupt_state_serves_only_stale_reads_until_repaired() {
 
 /// With two regions no hash has a majority. With three, the peers do. The corrupt node is repaired in both cases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn hash_mismatch_from_corruption_triggers_repair() {
     for regions in [2, 3] {
         let root = tempfile::tempdir().unwrap();
@@ -244,7 +244,7 @@ async fn hash_mismatch_from_corruption_triggers_repair() {
 
 /// A joining region that received the diverged state could help it to a majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn diverged_leader_sends_no_snapshot() {
     let root = tempfile::tempdir().unwrap();
     let short = |config: &mut crate::Config| (config.log_entries_kept, config.snapshot_every) = (5, 5);

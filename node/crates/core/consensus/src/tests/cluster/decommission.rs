@@ -33,7 +33,7 @@ fn is_gone(handle: &Handle, member: MemberId) -> bool {
 
 /// The store's rows fill their last page exactly, so the following page is empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn removed_member_is_deleted_and_name_is_reusable() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;

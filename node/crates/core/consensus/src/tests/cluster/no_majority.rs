@@ -30,7 +30,7 @@ async fn diverged_cluster(root: &std::path::Path, regions: usize, diverged: &[us
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn divergence_without_majority_blocks_writes_but_not_pulls() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = diverged_cluster(root.path(), 3, &[1, 2], false).await;
@@ -65,7 +65,7 @@ async fn divergence_without_majority_blocks_writes_but_not_pulls() {
 
 /// The recovery procedure for three regions, one of which is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn replacement_for_stopped_node_gets_leaders_state() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = diverged_cluster(root.path(), 3, &[1, 2], true).await;
@@ -82,7 +82,7 @@ async fn replacement_for_stopped_node_gets_leaders_state() {
 
 /// The recovery procedure for two regions. The replaced node keeps running until its successor is a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn replacing_one_of_two_regions_selects_leaders_state() {
     let root = tempfile::tempdir().unwrap();
     let nodes = diverged_cluster(root.path(), 2, &[1], true).await;

@@ -190,7 +190,7 @@ async fn change_leader(nodes: &[TestNode], stopped: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn nodes_converge_under_random_commands() {
     let seed = seed("random commands through raft");
     let total = scaled(2_000, 10_000);

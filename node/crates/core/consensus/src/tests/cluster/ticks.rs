@@ -13,7 +13,7 @@ fn cluster_time_ms(node: &TestNode) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 async fn pending_tick_is_not_forwarded_to_the_next_leader() {
     let root = tempfile::tempdir().unwrap();
     let nodes = cluster(root.path(), 3).await;

@@ -113,13 +113,13 @@ fn largest_step(blobs: u32) -> u64 {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn join_and_decommission_steps_have_bounded_size() {
     assert_eq!(largest_step(2_000), largest_step(4_000));
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn concurrent_pushes_and_gc_are_counted_once() {
     let mut fixture = backfilling_fixture(1200);
     advance(&mut fixture);
@@ -146,7 +146,7 @@ fn concurrent_pushes_and_gc_are_counted_once() {
 
 /// Blobs in the backlog may be lost and never arrive, so only the region's node can decide when to advance.
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn cursor_advances_regardless_of_backlog_size() {
     let mut fixture = backfilling_fixture(1);
     for number in 1..=10_000 {

@@ -154,7 +154,7 @@ fn grace_period_is_registry_wide() {
 
 /// Short-lived tags, such as those from CI, must not leave rows behind forever.
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn deleted_tag_history_is_pruned_after_grace_period() {
     let mut fixture = three_regions();
     let moves =

@@ -127,7 +127,7 @@ fn recorded_logs_produce_golden_state_hashes() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn logs_between_releases_produce_golden_state_hashes() {
     RECORDINGS.into_iter().filter(|recording| !is_released_or_current(recording)).for_each(assert_golden_hashes);
 }

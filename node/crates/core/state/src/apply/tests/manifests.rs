@@ -427,7 +427,7 @@ fn deleting_manifest_removes_tags_and_references() {
 
 /// One command must be able to delete the manifest with all its tags.
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn tags_per_manifest_are_limited() {
     let mut fixture = Fixture::one_region();
     let name = |number: usize| format!("t{number}");

@@ -176,7 +176,7 @@ fn random_log_replays_to_identical_state() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn random_log_with_reopened_stores_keeps_invariants() {
     let seed = seed().wrapping_add(1);
     let (fixture, log) = run(seed, true);
@@ -184,7 +184,7 @@ fn random_log_with_reopened_stores_keeps_invariants() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn random_namespace_is_removed_completely() {
     let mut fixture = Fixture::three_regions();
     write_log(&mut fixture, &mut CommandGenerator::new(seed(), false), 2_000);

@@ -202,7 +202,7 @@ fn candidates_are_rechecked_at_apply_time() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn tag_never_expires_early() {
     let mut fixture = Fixture::one_region();
     fixture.image("app", 101, &["old"]);

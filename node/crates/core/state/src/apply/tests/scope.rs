@@ -65,7 +65,7 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
 
 /// Keeps each read's scope until a command conflicts with it, so this also covers runs of unapplied commands.
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn random_commands_outside_scope_never_change_answer() {
     let first_seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     let (names, digests) = (["a", "team/api", "team/web", "hub/a"].map(repo), (0..60).map(digest).collect::<Vec<_>>());

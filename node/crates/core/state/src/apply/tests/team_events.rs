@@ -221,7 +221,7 @@ fn refusals_are_deleted_with_their_account() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn refusals_and_activity_expire() {
     let mut fixture = setup();
     refuse(&mut fixture, vec![refusal("lead", "pay/api", "v1")]);

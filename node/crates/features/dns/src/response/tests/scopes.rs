@@ -34,7 +34,7 @@ proptest! {
     /// Two clients within one scope get the same answer. Checks 100,000 IPv4 and IPv6 pairs against random operator
     /// mappings, latency measurements and GeoIP ranges.
     #[test]
-    #[ignore = "long"]
+    #[ignore = "runs by area"]
     fn clients_in_one_scope_get_same_answer(
         base in any::<u128>(),
         layers in

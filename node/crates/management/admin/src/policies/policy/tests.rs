@@ -160,7 +160,7 @@ fn read_of_one_prefix_equals_the_full_read_without_unrelated_policies() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    #[ignore = "long"]
+    #[ignore = "runs by area"]
     fn plans_reach_their_goal_in_the_state_machine_without_mixing_rules(
         level in select(vec![SAFETY_LEVEL - 1, SAFETY_LEVEL, SAFETY_LEVEL]),
         rounds in vec(vec((select(PREFIXES), weighted(0.75, any_settings())), 1..6), 3),

@@ -242,7 +242,7 @@ fn finish_erases_the_credentials() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn problems_are_bounded_and_deleted_in_pages() {
     let (mut fixture, _) = imported(ImportPhase::Copying);
     for page in 0..21 {

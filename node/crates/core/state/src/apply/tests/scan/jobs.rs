@@ -228,7 +228,7 @@ fn all_images_of_an_outdated_set_are_catalogued_and_their_new_findings_announced
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn large_outdated_set_is_matched_again_only_after_progress() {
     let mut scans = Scans::new();
     scans.push("team/a", 101);
@@ -310,7 +310,7 @@ fn image_is_incomplete_while_the_database_lacks_its_release() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn claim_passes_a_result_on_to_the_repositories_that_it_has_not_reached() {
     let mut scans = Scans::new();
     for number in 0..503 {

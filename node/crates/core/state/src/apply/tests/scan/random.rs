@@ -44,7 +44,7 @@ fn step(scans: &mut Scans, [action, name, image, dice, ..]: [u8; 32]) {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn random_scans_keep_the_invariants_and_leave_no_image_pending() {
     let mut scans = Scans::new();
     scans.set(SetPolicy { trash_ms: Some(3_600_000), ..policy("") });

@@ -25,7 +25,7 @@ fn finish(fixture: &mut Fixture) -> TrashJob {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn jobs_do_what_their_preview_says_in_bounded_steps() {
     let mut fixture = large_repository();
     for action in [Delete, Restore, Delete, Purge] {
@@ -77,7 +77,7 @@ fn deletion_stops_at_a_tag_that_became_immutable() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn restore_that_a_quota_stopped_can_be_resumed() {
     let mut fixture = large_repository();
     fixture.trash_report(whole(Delete));
@@ -91,7 +91,7 @@ fn restore_that_a_quota_stopped_can_be_resumed() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn nothing_expires_during_a_restore() {
     let mut fixture = large_repository();
     fixture.trash_report(whole(Delete));
@@ -122,7 +122,7 @@ fn restored_repository_keeps_the_push_order_of_its_tags() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "runs by area"]
 fn request_does_not_join_a_job_that_misses_a_later_deletion() {
     for action in [Purge, Restore] {
         let mut fixture = large_repository();
