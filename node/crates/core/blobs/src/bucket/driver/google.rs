@@ -31,7 +31,9 @@ pub(super) fn connect(
         .with_bucket_name(name)
         .with_http_connector(connector.clone())
         .with_client_options(ClientOptions::new().with_allow_http(config.is_plain_http()))
-        .with_retry(retry_config());
+        .with_retry(retry_config())
+        // Objects are deleted one at a time, and not every endpoint has the batch route of the JSON API.
+        .with_disable_bulk_delete(true);
     if let Some(endpoint) = &endpoint {
         builder = builder.with_base_url(endpoint);
     }

@@ -242,6 +242,13 @@ fn s3_deletes_without_the_bulk_api() {
     assert!(mock.requests()[0].starts_with("DELETE /registry/blob "));
 }
 
+#[test]
+fn google_deletes_without_the_batch_api() {
+    let mock = Mock::accepting();
+    Bucket::connect(&mock.config("gs", GOOGLE_KEY)).unwrap().remove(&"blob".into()).unwrap();
+    assert!(mock.requests()[0].starts_with("DELETE /registry/blob "));
+}
+
 #[tokio::test]
 async fn throttled_write_waits_a_second_before_its_retry() {
     let mut first = None;
