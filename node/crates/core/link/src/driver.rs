@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::controller::NodeLoad;
 use crate::delay::DelayEstimator;
@@ -46,17 +46,15 @@ pub(crate) async fn run(link: Arc<Link>) {
     };
     loop {
         let Err(status) = driver.probe_until_failure().await;
-        let needs_upgrade = status.code() == Code::Unimplemented;
         {
             let mut state = driver.link.state.lock();
             if state.control.take().is_some() {
                 tracing::debug!(node = %driver.link.peer, error = status.message(), "link to peer closed");
             }
             state.is_opening = false;
-            state.needs_upgrade = needs_upgrade;
         }
         driver.run_timers(clock::now());
-        sleep(if needs_upgrade { SILENCE_MAX } else { IDLE_TICK }).await;
+        sleep(IDLE_TICK).await;
     }
 }
 
@@ -87,7 +85,6 @@ impl Driver {
             let mut state = self.link.state.lock();
             state.control = Some(control);
             state.is_opening = true;
-            state.needs_upgrade = false;
         }
         // The data connections end with the probes, because the peer may have restarted without closing them.
         let stop = CancellationToken::new();

@@ -71,8 +71,6 @@ pub struct LinkStatus {
     pub connections: usize,
     /// The peer's limit for replication, in bytes per second.
     pub bandwidth_limit: Option<u64>,
-    /// The peer's release cannot receive segments.
-    pub needs_upgrade: bool,
 }
 
 pub(crate) struct DataConnection {
@@ -87,7 +85,6 @@ pub(crate) struct LinkState {
     pub(crate) control: Option<Channel>,
     /// The link has yet to learn the peer's distance, or to open its first data connection.
     pub(crate) is_opening: bool,
-    pub(crate) needs_upgrade: bool,
     pub(crate) announced: Announcement,
     pub(crate) receive_speed: Speed,
     /// When a body last moved in either direction.
@@ -137,7 +134,6 @@ impl Link {
             connections: BTreeMap::new(),
             control: None,
             is_opening: true,
-            needs_upgrade: false,
             announced: Announcement::default(),
             receive_speed: Speed::default(),
             used_at: None,
@@ -154,7 +150,6 @@ impl Link {
             receive_speed: state.receive_speed,
             connections: state.connections.len(),
             bandwidth_limit: state.announced.bandwidth_limit,
-            needs_upgrade: state.needs_upgrade,
         }
     }
 }

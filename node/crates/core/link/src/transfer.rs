@@ -76,8 +76,8 @@ impl Transfer {
     pub(crate) fn new(link: Arc<Link>, kind: CallKind, priority: Priority) -> Option<Transfer> {
         let state = link.state.lock();
         let control = state.control.clone().filter(|_| state.is_distant());
-        // One TLS connection uses one core, and a distant peer that takes no segments needs several too.
-        let should_spread = state.needs_upgrade || kind == CallKind::Upload && state.busy_uploads > 0;
+        // One TLS connection uses one core, so concurrent uploads use several.
+        let should_spread = kind == CallKind::Upload && state.busy_uploads > 0;
         drop(state);
         let pooled = match kind {
             CallKind::DirectRead => ChannelKind::Direct,

@@ -43,7 +43,7 @@ const SHARED_PRIORITIES_MAX: usize = 32;
 /// A wait that has made no progress for this long also turns to the regions that are limited or paused.
 const SPARE_LIMITED_FOR: Duration = Duration::from_secs(5);
 /// An extended wait tolerates this many times longer without progress, while a member that lacks its blobs responds.
-/// Older releases count progress in whole chunks, which take long when several fetches share a slow link.
+/// Progress can pause for long when several fetches share a slow link.
 const EXTENDED_TOLERANCE: u32 = 4;
 
 /// When a waiting client needs its response.

@@ -228,7 +228,7 @@ impl Throttle {
             repository: repository.clone(),
             member_order,
             input: watch::Sender::new(input),
-            chain: watch::Sender::new(Chain::new(context.cluster.can_relay(), now)),
+            chain: watch::Sender::new(Chain::new(now)),
             history: history.clone(),
             stop: context.tasks.token().child_token(),
         });

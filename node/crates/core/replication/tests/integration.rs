@@ -40,7 +40,8 @@ fn consensus_config(root: &Path, address: &str) -> consensus::Config {
         data: root.join("metadata"),
         peer_address: address.to_owned(),
         via: BTreeMap::new(),
-        profile: Profile::Lan,
+        // No test waits for an election, and a busy machine must not cause one.
+        profile: Profile::Wan,
         strict_wait_ms_max: None,
         failover_wait_ms_max: None,
         read_leases: consensus::LeaseMode::All,
@@ -65,10 +66,6 @@ fn consensus_config(root: &Path, address: &str) -> consensus::Config {
 impl Node {
     /// Bootstraps a cluster, or joins the one that `peer` belongs to. A name such as `paris-2` is a member of `paris`.
     async fn start(folder: &Path, name: &str, peer: Option<&str>, config: replication::Config) -> Node {
-        Node::start_at(state::FORMAT_LEVEL, folder, name, peer, config).await
-    }
-
-    async fn start_at(level: u32, folder: &Path, name: &str, peer: Option<&str>, config: replication::Config) -> Node {
         let region = name.split('-').next().unwrap();
         let root = folder.join(name);
         std::fs::create_dir_all(&root).unwrap();
@@ -86,7 +83,6 @@ impl Node {
             certificate: Vec::new(),
         };
         let (tasks, raft_config, stored) = (Tasks::new(), consensus_config(&root, &address), root.join("blobs"));
-        let raft_config = consensus::Config { format_level_max: level, ..raft_config };
         let formatting = stored.clone();
         let format: bootstrap::FormatStore =
             Box::new(move |cluster, _| match blobs::format(&formatting, cluster, false) {
@@ -346,19 +342,18 @@ async fn requested_run_on_follower_honours_grace_period() {
 }
 
 /// Two regions that both hold `count` blobs.
-async fn replicated_pair(level: u32, folder: &Path, count: usize) -> (Node, Node, Vec<(Digest, Bytes)>) {
-    let a = Node::start_at(level, folder, "paris", None, replication::Config::default()).await;
+async fn replicated_pair(folder: &Path, count: usize) -> (Node, Node, Vec<(Digest, Bytes)>) {
+    let a = Node::start(folder, "paris", None, replication::Config::default()).await;
     let push = async |number| {
         let bytes = content(1000 + number, 1);
         (a.push(&bytes).await, bytes)
     };
     let pushed = stream::iter(0..count).map(push).buffered(16).collect().await;
-    let b = Node::start_at(level, folder, "tokyo", Some(&a.address), replication::Config::default()).await;
+    let b = Node::start(folder, "tokyo", Some(&a.address), replication::Config::default()).await;
     let tokyo = b.metadata.identity().member;
     let is_ready = |view: &View| view.member(tokyo).unwrap().is_some_and(|row| row.state == MemberState::Ready);
     a.until("tokyo is ready", is_ready).await;
     b.until("tokyo is ready", is_ready).await;
-    assert_eq!(a.metadata.format_level(), level);
     (a, b, pushed)
 }
 
@@ -371,7 +366,7 @@ fn damage(node: &Node, pushed: &[(Digest, Bytes)]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn narrowed_placement_repairs_its_target_before_deleting() {
     let folder = folder();
-    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 3).await;
+    let (a, b, pushed) = replicated_pair(folder.path(), 3).await;
     let surplus: Vec<_> = pushed.iter().map(|(digest, _)| a.file(digest)).collect();
     damage(&b, &pushed);
     b.take_placement().await;
@@ -383,30 +378,10 @@ async fn narrowed_placement_repairs_its_target_before_deleting() {
     a.stop().await;
 }
 
-/// Below the level, `apply` condemns the files at once, and accepts one again only after the target's row is gone. A
-/// corrupt last replica keeps its row.
-#[tokio::test(flavor = "multi_thread")]
-async fn condemned_files_are_adopted_or_kept_while_needed() {
-    let folder = folder();
-    let (a, b, pushed) = replicated_pair(state::level::SAFETY_LEVEL - 1, folder.path(), 2).await;
-    let [of_missing, of_corrupt] = [0, 1].map(|index| a.file(&pushed[index].0));
-    damage(&b, &pushed);
-    b.take_placement().await;
-    a.until("the missing replica is handed over", |_| !of_missing.exists()).await;
-    assert!(b.read(pushed[0].0).await == pushed[0].1);
-    a.until("the other file is kept", |_| {
-        a.replication.deletion_guard().kept_files().deferred.examples == [pushed[1].0]
-    })
-    .await;
-    assert!(of_corrupt.exists());
-    b.stop().await;
-    a.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn store_with_paused_repair_confirms_nothing() {
     let folder = folder();
-    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 13).await;
+    let (a, b, pushed) = replicated_pair(folder.path(), 13).await;
     for (digest, _) in &pushed[1..] {
         std::fs::remove_file(b.file(digest)).unwrap();
     }
@@ -433,7 +408,7 @@ async fn store_with_paused_repair_confirms_nothing() {
 async fn decommission_is_paged_and_repairs_the_remaining_region() {
     let folder = folder();
     let count = domain::limits::DECOMMISSION_BLOBS_MAX + 10;
-    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), count).await;
+    let (a, b, pushed) = replicated_pair(folder.path(), count).await;
     damage(&a, &pushed);
     let member = b.metadata.identity().member;
     let digests = pushed.iter().map(|(digest, _)| *digest).collect();
@@ -537,7 +512,7 @@ async fn running_node_stops_deleting_when_its_store_is_ahead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn decommission_continues_under_a_new_leader() {
     let folder = folder();
-    let (a, b, _) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 1).await;
+    let (a, b, _) = replicated_pair(folder.path(), 1).await;
     let pause = |paused| Command::SetPaused { member: b.metadata.identity().member, paused };
     b.metadata.propose(origin(), pause(true)).await.unwrap();
     let bytes = content(2000, 1);
@@ -565,7 +540,7 @@ async fn until_ready(first: &Node, member: &Node) {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_sibling_backfills_within_its_region_and_outlives_the_first_member() {
     let folder = folder();
-    let (a, b, pushed) = replicated_pair(state::FORMAT_LEVEL, folder.path(), 3).await;
+    let (a, b, pushed) = replicated_pair(folder.path(), 3).await;
     let sibling = Node::start(folder.path(), "tokyo-2", Some(&a.address), replication::Config::default()).await;
     until_ready(&a, &sibling).await;
     let mut sources = sibling.replication.progress().sources;

@@ -94,10 +94,6 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn down_for(&self, _node: NodeId) -> Option<Duration> {
         None
     }
-    /// False while some nodes may be of a release that cannot relay running uploads.
-    fn can_relay(&self) -> bool {
-        true
-    }
     /// See [`consensus::PeerChannels::detours`].
     fn detours(&self, _node: NodeId) -> Vec<NodeId> {
         Vec::new()
@@ -412,10 +408,6 @@ impl Cluster for Metadata {
 
     fn down_for(&self, node: NodeId) -> Option<Duration> {
         self.peers.down_for(node)
-    }
-
-    fn can_relay(&self) -> bool {
-        self.reads.format_level() >= state::HANDOFF_LEVEL
     }
 
     fn detours(&self, node: NodeId) -> Vec<NodeId> {

@@ -120,8 +120,6 @@ pub(super) struct Chain {
     /// One node of each group is a receiver.
     groups: Vec<Vec<NodeId>>,
     receivers: Vec<Receiver>,
-    /// Without relays, the origin sends to each receiver that the durability needs.
-    can_relay: bool,
     /// The blob's size, once the upload is complete.
     size: Option<u64>,
     period_began: Instant,
@@ -135,12 +133,11 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    pub(super) fn new(can_relay: bool, now: Instant) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Chain {
             needed: 0,
             groups: Vec::new(),
             receivers: Vec::new(),
-            can_relay,
             size: None,
             period_began: now,
             slow_hop: None,
@@ -193,9 +190,9 @@ impl Chain {
         for receiver in &mut self.receivers {
             let Receiver { candidate, is_stand_in, skipped, .. } = *receiver;
             let is_awaited = counted < self.needed;
-            let is_optional = self.can_relay && !is_stand_in && !candidate.is_paused && !candidate.is_sibling;
+            let is_optional = !is_stand_in && !candidate.is_paused && !candidate.is_sibling;
             let is_due = receiver.failure.is_none_or(|failure| now >= failure.retry_at);
-            let source = sources.iter().rfind(|node| self.can_relay && Some(**node) != skipped).copied();
+            let source = sources.iter().rfind(|node| Some(**node) != skipped).copied();
             let role = (is_due && (is_awaited || is_optional)).then_some(Role { source, is_awaited, is_stand_in });
             match receiver.role {
                 None => receiver.period.is_comparable = receiver.failure.is_none() && now == self.period_began,

@@ -183,10 +183,8 @@ impl Sender {
         }
         let acknowledging = async {
             let response = open(&transfer, &options, stream).await?;
-            let offset = match response.metadata().get(STAGED_BYTES_KEY) {
-                Some(offset) => offset.to_str()?.parse()?,
-                None => 0,
-            };
+            let offset = response.metadata().get(STAGED_BYTES_KEY).ok_or("the receiver named no offset")?;
+            let offset = offset.to_str()?.parse()?;
             sent.fetch_max(offset, Ordering::Relaxed);
             self.chain.send_modify(|chain| chain.record_resume(node, offset));
             opened.notify_one();
@@ -245,7 +243,7 @@ impl Sender {
                 window.lock().iter_mut().for_each(|window| window.record_sent(data.len() as u64));
                 Part::Data(data)
             };
-            if parts.send(StageRequest { part: Some(part), relay: None }).await.is_err() {
+            if parts.send(StageRequest { part: Some(part) }).await.is_err() {
                 return Ok(());
             }
         }

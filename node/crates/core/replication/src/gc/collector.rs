@@ -10,7 +10,7 @@ use consensus::{Origin, WatchTopic};
 use domain::injected::{Bug, is_active};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
-use state::command::{Command, SetPolicy};
+use state::command::Command;
 use state::view::GcCandidates;
 use tokio::sync::{Notify, oneshot};
 use tracing::{debug, info, warn};
@@ -28,10 +28,6 @@ const BATCH_SIZE: usize = 64;
 const TIME_UPDATE_INTERVAL_MS: u64 = 500;
 const INTERVAL_MS_MIN: u64 = 1_000;
 const INTERVAL_MS_MAX: u64 = 600_000;
-
-/// The grace period if no policy sets one.
-const GRACE_MS_DEFAULT: u64 = 86_400_000;
-const GRACE_MS_MIN: u64 = 1_000;
 
 /// The interval between runs, given that items expire at `age_ms`.
 fn interval_ms(configured: Option<u64>, age_ms: u64) -> u64 {
@@ -86,7 +82,6 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
             _ = changes.changed() => tokio::time::sleep(Duration::from_millis(TIME_UPDATE_INTERVAL_MS)).await,
         }
         observe_time(&context, &mut ticks, started);
-        let adopted = adopt_legacy_grace(&metadata, context.config.legacy_grace_ms).await;
         let requests = std::mem::take(&mut *schedule.requests.lock());
         let is_requested = !requests.is_empty();
         if clock::now() < due && !is_requested {
@@ -100,10 +95,8 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
         let work = async {
             let collected = if !is_requested && !metadata.reads.quorum().is_leader {
                 Ok(())
-            } else if adopted {
-                collect(&metadata, &ticks_at_start, clock::elapsed_ms(started), is_requested).await
             } else {
-                Err("this node's deprecated gc.grace setting differs from the cluster's grace period".into())
+                collect(&metadata, &ticks_at_start, clock::elapsed_ms(started), is_requested).await
             };
             let retained = retention::run(&metadata, is_requested).await;
             let evicted = if is_requested { eviction::enforce_all(&metadata).await.map(drop) } else { Ok(()) };
@@ -142,21 +135,6 @@ async fn follow_time(context: &Context, ticks: &mut TickHistory, started: Instan
 
 fn grace_ms(metadata: &Metadata) -> Option<u64> {
     metadata.reads.local_view().ok()?.meta().ok()?.map(|meta| meta.gc_grace_ms)
-}
-
-/// Makes the deprecated `gc.grace` key the cluster's policy, unless an operator has set another. Returns `false` until
-/// that is done, because garbage collection could delete blobs that the key protects.
-async fn adopt_legacy_grace(metadata: &Metadata, configured_ms: Option<u64>) -> bool {
-    let Some(configured_ms) = configured_ms.filter(|ms| *ms != GRACE_MS_DEFAULT) else { return true };
-    match grace_ms(metadata) {
-        Some(GRACE_MS_DEFAULT) if metadata.reads.quorum().is_leader => {
-            let policy = SetPolicy { gc_grace_ms: Some(configured_ms.max(GRACE_MS_MIN)), ..SetPolicy::default() };
-            let proposed = metadata.writes.propose(Origin::system(), Command::SetPolicy(policy)).await;
-            proposed.inspect_err(|error| debug!(%error, "gc.grace was not applied; will retry")).is_ok()
-        }
-        Some(GRACE_MS_DEFAULT) | None => false,
-        Some(_) => true,
-    }
 }
 
 async fn expire_uploads(context: &Context, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), BoxError> {

@@ -34,8 +34,6 @@ pub struct Config {
     pub durability_stall_ms: u64,
     /// Interval between garbage collection runs. Defaults to a quarter of the shortest expiry age.
     pub collect_every_ms: Option<u64>,
-    /// The deprecated `gc.grace` key.
-    pub legacy_grace_ms: Option<u64>,
     /// The age, in cluster time, at which abandoned uploads are purged.
     pub upload_expiry_ms: u64,
     /// The delay before the first sweep for orphaned replicas, and the interval between sweeps. Until the sweep, a
@@ -66,7 +64,6 @@ impl Default for Config {
             report_linger_ms: 50,
             durability_stall_ms: 15_000,
             collect_every_ms: None,
-            legacy_grace_ms: None,
             upload_expiry_ms: limits::UPLOAD_EXPIRY_MS,
             sweep_after_ms: 3_600_000,
             leave_drain_ms: 0,

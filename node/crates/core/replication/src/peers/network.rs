@@ -406,8 +406,7 @@ pub(crate) async fn check(
     send_check(context, node, digests, wire::CheckRequest { deep, repair, ..Default::default() }, timeout).await
 }
 
-/// Like [`check`], but the peer refuses if its store is unhealthy. Releases before format level 14 only check the
-/// files.
+/// Like [`check`], but the peer refuses if its store is unhealthy.
 pub(crate) async fn confirm(
     context: &Context,
     node: NodeId,

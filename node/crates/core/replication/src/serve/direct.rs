@@ -87,7 +87,6 @@ pub(super) async fn read_slice(
     if slice.bytes() > chunk.bytes() / 2
         || range.bytes() > CHUNK_BYTES
         || blob.size <= CHUNK_BYTES
-        || !shared.context.cluster.can_relay()
         || !shared.sliced_chunks.insert((digest, index))
     {
         return None;

@@ -44,10 +44,9 @@ pub(super) async fn begin(
 ) -> Result<Response<ReceiverStream<Result<StageReply, Status>>>, Status> {
     let slot = shared.stage_slots.clone().try_acquire_owned();
     let slot = slot.map_err(|_| Status::resource_exhausted("too many uploads are being replicated to this node"))?;
-    // A sender of an earlier release has no options.
     let options = request.metadata().get_bin(STAGE_OPTIONS_KEY).and_then(|value| value.to_bytes().ok());
-    let options = StageOptions::decode(options.unwrap_or_default());
-    let options = options.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let options = options.and_then(|bytes| StageOptions::decode(bytes).ok());
+    let options = options.ok_or_else(|| Status::invalid_argument("the stage options are missing or malformed"))?;
     let mut receiver = Receiver::open(shared, &options).await?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
     let mut response = Response::new(ReceiverStream::new(stream));
@@ -98,14 +97,16 @@ fn keep_if_fits(blobs: &blobs::Handle, staged: StagedReplica, size_min: u64) -> 
 
 impl Receiver {
     async fn open(shared: &Arc<ServeState>, options: &StageOptions) -> Result<Receiver, Status> {
-        let session = SessionKey(options.session[..].try_into().unwrap_or_else(|_| runtime::random::bytes()));
+        let session = options.session[..].try_into().map(SessionKey);
+        let session = session.map_err(|_| Status::invalid_argument("the session key does not have 16 bytes"))?;
         let kind = options.kind();
         let fetcher = &shared.fetcher;
-        let may_refuse = !matches!(kind, StageKind::Required | StageKind::Discard);
-        if may_refuse && let Some(reason) = refusal_reason(fetcher, kind == StageKind::Relayed) {
+        if kind == StageKind::Relayed
+            && let Some(reason) = refusal_reason(fetcher, true)
+        {
             return Err(Status::failed_precondition(format!("this node refuses the upload because {reason}")));
         }
-        let is_awaited = matches!(kind, StageKind::Required | StageKind::Probe).into();
+        let is_awaited = (kind == StageKind::Required).into();
         let replica = Arc::new(SharedReplica { is_awaited, ..SharedReplica::default() });
         let mut data = replica.data.lock().await;
         let mut previous = fetcher.replicas.replace(session, &replica).await;

@@ -355,7 +355,9 @@ async fn becomes_durable(node: &Node, digest: Digest, regions: u32) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn durability_wait_fails_without_progress() {
-    let (cluster, a, b) = two_nodes().await;
+    let cluster = TestCluster::new();
+    let a = Node::with_config(&cluster, 1, |config| config.durability_stall_ms = 2_000).await;
+    let b = Node::start(&cluster, 2).await;
     let (digest, _) = a.push(&cluster, &content(2 * MIB, 11)).await;
     cluster.want(&b, digest);
     assert!(!becomes_durable(&a, digest, 2).await, "B does not fetch: no bytes arrive");
@@ -364,9 +366,7 @@ async fn durability_wait_fails_without_progress() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn durability_is_waited_for_while_bytes_arrive() {
-    let cluster = TestCluster::new();
-    let a = Node::with_config(&cluster, 1, |config| config.durability_stall_ms = NEVER_MS).await;
-    let b = Node::start(&cluster, 2).await;
+    let (cluster, a, b) = two_nodes().await;
     let (digest, _) = a.push(&cluster, &content(2 * MIB, 11)).await;
     cluster.want(&b, digest);
     assert!(!becomes_durable(&a, digest, 3).await, "there are only two regions");

@@ -502,7 +502,7 @@ impl Node {
         change: impl FnOnce(&mut Config),
     ) -> Node {
         let first_byte_ms_max = u64::try_from((DEADLINE / 2).as_millis()).unwrap();
-        let mut config = Config { first_byte_ms_max, durability_stall_ms: 2_000, ..Config::default() };
+        let mut config = Config { first_byte_ms_max, durability_stall_ms: NEVER_MS, ..Config::default() };
         change(&mut config);
         // Prefer tmpfs. Crash durability is tested in the `blobs` crate.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();

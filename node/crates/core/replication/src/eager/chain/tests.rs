@@ -31,7 +31,7 @@ fn upload(receivers: u64, needed: usize) -> Upload {
     let groups = (1..=receivers).map(|node| vec![NodeId(node)]).collect();
     let now = clock::now();
     let targets = ReplicaTargets { needed, groups, stand_ins: Vec::new() };
-    Upload { chain: Chain::new(true, now), now, targets, candidates: (1..=9).map(|it| (NodeId(it), near)).collect() }
+    Upload { chain: Chain::new(now), now, targets, candidates: (1..=9).map(|it| (NodeId(it), near)).collect() }
 }
 
 impl Upload {
@@ -170,13 +170,6 @@ fn limited_region_is_awaited_only_until_another_returns() {
     assert_eq!(upload.hops(), [(0, 2, true)]);
     upload.chain.record_resume(NodeId(1), 0);
     assert_eq!(upload.hops(), [(0, 1, true), (1, 2, false)]);
-}
-
-#[test]
-fn without_relays_the_origin_sends_to_each_receiver_that_it_needs() {
-    let mut upload = upload(4, 2);
-    upload.chain.can_relay = false;
-    assert_eq!(upload.hops(), [(0, 1, true), (0, 2, true)]);
 }
 
 #[test]
