@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use domain::text::shell_word;
+
 /// The default is empty, for a change that no command makes.
 #[derive(Clone, Debug, Default, derive_more::Display, PartialEq, Eq)]
 pub struct CliCommand(String);
@@ -13,7 +15,7 @@ impl CliCommand {
     }
 
     pub fn arg(self, value: impl Display) -> CliCommand {
-        self.flag(&quote(&value.to_string()))
+        self.flag(&shell_word(&value.to_string()))
     }
 
     pub fn prefix(self, prefix: &str) -> CliCommand {
@@ -32,7 +34,7 @@ impl CliCommand {
         let value = value.to_string();
         // As a word of its own, such a value would be read as another option.
         let separator = if value.starts_with('-') { '=' } else { ' ' };
-        self.flag(&format!("{name}{separator}{}", quote(&value)))
+        self.flag(&format!("{name}{separator}{}", shell_word(&value)))
     }
 
     /// Repeats an option for each value.
@@ -44,11 +46,6 @@ impl CliCommand {
     pub fn and(self, next: CliCommand) -> CliCommand {
         CliCommand(format!("{self} && {next}"))
     }
-}
-
-/// Control characters are spelled out, because a terminal acts on them even inside quotes.
-fn quote(text: &str) -> String {
-    shlex::try_quote(&domain::text::escape(text)).unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]

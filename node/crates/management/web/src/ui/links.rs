@@ -1,6 +1,6 @@
 //! URLs and shell commands that contain names from users.
 
-use domain::text::is_unprintable;
+use domain::text::shell_word;
 use itertools::Itertools;
 
 /// A path with a query string. Empty values are left out.
@@ -53,14 +53,7 @@ impl NamespaceTab {
 
 /// Joins words into a command line in which a shell expands nothing.
 pub(crate) fn shell(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    words.into_iter().map(|word| quote(word.as_ref())).join(" ")
-}
-
-fn quote(word: &str) -> String {
-    match shlex::try_quote(word) {
-        Ok(quoted) if !word.contains(is_unprintable) => quoted.into_owned(),
-        _ => format!("$'{}'", word.as_bytes().escape_ascii()),
-    }
+    words.into_iter().map(|word| shell_word(word.as_ref())).join(" ")
 }
 
 #[cfg(test)]
@@ -74,6 +67,6 @@ mod tests {
 
     #[test]
     fn shell_words_are_quoted_and_stay_on_one_line() {
-        assert_eq!(shell(["team/app:1", "$(id)", "a'\nb"]), r"team/app:1 '$(id)' $'a\'\nb'");
+        assert_eq!(shell(["team/app:1", "$(id)", "a'\nb"]), r#"team/app:1 '$(id)' "a'\nb""#);
     }
 }

@@ -175,7 +175,7 @@ mod tests {
         Box::pin(ready(Ok(Arc::new(Content::Chart(chart)))))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn read_continues_after_the_request_and_runs_once() {
         let cache = Cache::new(Tasks::new());
         let (resume, held) = tokio::sync::oneshot::channel::<()>();
@@ -188,18 +188,18 @@ mod tests {
         assert_eq!(cache.get(key(0), LONG, chart(2)).await.unwrap().bytes(), 1);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn temporary_failure_is_retried() {
         let cache = Cache::new(Tasks::new());
         let failure = Absence::Unavailable("the region is down".to_owned());
         assert_eq!(cache.get(key(0), LONG, Box::pin(ready(Err(failure.clone())))).await.unwrap_err(), failure);
-        assert!(cache.entries.lock().get_mut(&key(0)).unwrap().retry_at.replace(clock::now()).is_some());
+        tokio::time::advance(RETRY_DELAY).await;
         drop(cache.get(key(0), LONG, chart(1)).await);
         assert!(cache.tasks.drain(LONG).await);
         assert_eq!(cache.get(key(0), LONG, chart(2)).await.unwrap().bytes(), 1);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn queue_is_bounded() {
         let cache = Cache::new(Tasks::new());
         for number in 0..=PENDING_MAX as u8 {
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(cache.entries.lock().len(), PENDING_MAX);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn memory_is_bounded() {
         let cache = Cache::new(Tasks::new());
         for number in 0..6 {

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use domain::text::shell_word;
 use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -27,7 +28,7 @@ pub struct RobotLogin {
 impl RobotLogin {
     pub(super) fn with_secret(host: &str, robot: &str, secret: String) -> RobotLogin {
         RobotLogin {
-            docker_login: Some(docker_login(host, robot, &quote(&secret))),
+            docker_login: Some(docker_login(host, robot, &shell_word(&secret))),
             pull_secret: Some(pull_secret(host, robot, &secret)),
             secret: Some(secret),
             audience: None,
@@ -40,13 +41,9 @@ impl RobotLogin {
     }
 }
 
-fn quote(word: &str) -> String {
-    shlex::try_quote(word).unwrap_or_default().into_owned()
-}
-
 /// `password` is already a word of the shell.
 fn docker_login(host: &str, robot: &str, password: &str) -> String {
-    format!("echo {password} | docker login {} --username {} --password-stdin", quote(host), quote(robot))
+    format!("echo {password} | docker login {} --username {} --password-stdin", shell_word(host), shell_word(robot))
 }
 
 /// Neither a DNS label with this suffix nor base64 needs quoting in YAML.
