@@ -63,7 +63,7 @@ impl Refusals {
             let batch = self.queue.lock().take_batch();
             if batch.is_empty() {
                 self.has_news.notified().await;
-            } else if metadata.reads.format_level() >= state::TEAMS_LEVEL {
+            } else {
                 self.report(metadata, batch).await;
                 tokio::time::sleep(BATCH_INTERVAL).await;
             }

@@ -28,8 +28,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::clock;
+use state::View;
 use state::command::Ingest;
-use state::{SAFETY_LEVEL, View};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -366,7 +366,7 @@ impl Pass {
     }
 
     fn origin(&self, source_ms: Option<u64>) -> Origin {
-        let is_announced = self.job.settings.options.is_mirror() && self.services.reads.format_level() >= SAFETY_LEVEL;
+        let is_announced = self.job.settings.options.is_mirror();
         let job = self.job.row.name.clone();
         Origin::ingest(Ingest::Import { job, claim: self.job.row.claim.fence, source_ms, is_announced })
     }

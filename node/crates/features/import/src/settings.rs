@@ -263,17 +263,6 @@ impl Options {
         self.is_mirror() || self.prune
     }
 
-    /// Names an option that a node of the previous release would ignore.
-    pub(crate) fn newest_flag(&self) -> Option<&'static str> {
-        let flags = [
-            ("--no-tags", self.no_tags),
-            ("--follow", self.follow),
-            ("--bandwidth", !self.bandwidth.is_empty()),
-            ("--bandwidth-hours", !self.bandwidth_hours.is_empty()),
-        ];
-        flags.into_iter().find(|(_, is_set)| *is_set).map(|(flag, _)| flag)
-    }
-
     pub(crate) fn uses_gitlab(&self) -> bool {
         !self.gitlab_api.is_empty() || !self.gitlab_path.is_empty()
     }

@@ -5,7 +5,6 @@
 
 use consensus::Origin;
 use domain::{Algorithm, Digest, Reference, RepositoryName, manifest};
-use state::SAFETY_LEVEL;
 use state::command::{RemoteChange, SentItem, SentReport};
 use state::rows::PushMirror;
 
@@ -45,10 +44,8 @@ impl<'m> Ledger<'m> {
         Ok(self.context.reads.local_view()?.sent_digests(&self.row.name, &self.item(reference))?)
     }
 
-    /// Records nothing during an upgrade from format level 13. That content then stays at the target.
     pub(crate) async fn record(&self, reference: &Reference, digests: Vec<Digest>) -> Result<(), Error> {
-        let level = self.context.reads.local_view()?.meta()?.map_or(0, |meta| meta.format_level);
-        if level >= SAFETY_LEVEL && self.sent(reference)? != digests {
+        if self.sent(reference)? != digests {
             let item = self.item(reference);
             let report = SentReport { name: self.row.name.clone(), fence: self.row.claim.fence, item, digests };
             Box::pin(self.context.propose(Origin::system(), RemoteChange::ReportSent(report.into()))).await?;

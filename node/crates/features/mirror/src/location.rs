@@ -3,7 +3,6 @@
 use domain::NodeId;
 use events::assignment::{Assigner, is_worker, sole_member};
 use state::access::covers;
-use state::level::SAFETY_LEVEL;
 use state::rows::{Placement, PushMirror, Region};
 use state::view::ownership::{Assignment, Failover, keeps_bound_work};
 use state::view::{Error, View, Zone, Zones, job_regions};
@@ -34,7 +33,7 @@ pub(crate) fn warnings(context: &Context, view: &View, prefix: &str, via: &str) 
 /// The node that should own the mirror, if that is this node or if this node decides.
 ///
 /// Within a placement and between siblings the leader decides, because nodes that disagree about which are down would
-/// take the claim from each other. Below `SAFETY_LEVEL`, a leader may run a release that takes every claim for itself.
+/// take the claim from each other.
 pub(crate) fn owner(context: &Context, assigner: &mut Assigner, row: &PushMirror) -> Result<Option<NodeId>, Error> {
     let view = &context.reads.local_view()?;
     let own = context.reads.identity();
@@ -42,7 +41,7 @@ pub(crate) fn owner(context: &Context, assigner: &mut Assigner, row: &PushMirror
     let via = via_region(view, &Settings::of(row).via)?;
     let zones = context.reads.zones()?;
     let zones = zones_of(view, &zones, &row.prefix)?;
-    if context.reads.format_level() < SAFETY_LEVEL || zones.iter().all(|zone| zone.placement == Placement::Everywhere) {
+    if zones.iter().all(|zone| zone.placement == Placement::Everywhere) {
         return Ok(match &via {
             Some(via) if is_leader && sole_member(via).is_none() => {
                 assigner.choose(via, &view.nodes()?, row.claim.owner)

@@ -48,9 +48,7 @@ pub async fn request_status(services: &Services, node: NodeId) -> Result<NodeSta
         tokio::time::timeout(NODE_TIMEOUT, AdminClient::new(channel).node_status(NodeStatusRequest {})).await;
     let response = response.map_err(|_| format!("no response within {} s", NODE_TIMEOUT.as_secs()))?;
     let mut response = response.map_err(|status| root_cause(&status))?;
-    if response.wall_ms != 0 {
-        response.clock_offset_ms = response.wall_ms.wrapping_sub(runtime::clock::wall_ms()).cast_signed();
-    }
+    response.clock_offset_ms = response.wall_ms.wrapping_sub(runtime::clock::wall_ms()).cast_signed();
     // Another process may have taken over the address.
     if response.node == node.0 { Ok(response) } else { Err("a different node is listening at its address".to_owned()) }
 }
@@ -72,7 +70,7 @@ pub(crate) async fn forward_confirmation(
     }
 }
 
-/// Asks another node to report its pulls. A node that is down, or of an older release, reports none.
+/// Asks another node to report its pulls. A node that is down reports none.
 pub(crate) async fn request_pull_report(services: &Services, node: NodeId, timeout: Duration) {
     if let Some(channel) = services.metadata.channel(node, ChannelClass::Forward) {
         let _result =

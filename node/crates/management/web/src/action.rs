@@ -186,10 +186,7 @@ impl Flow {
             let etag = request.api.etag(resource)?;
             let name = blake3::hash(format!("{resource:?}").as_bytes()).to_hex();
             version = format!("{}:{}", &name[..16], etag.as_deref().unwrap_or_default());
-            // Lower format levels cannot check a condition in `apply`, which leaves the comparison in `advance`.
-            if request.api.supports_preconditions() {
-                precondition = etag.map_or_else(Precondition::absent, Precondition::matching);
-            }
+            precondition = etag.map_or_else(Precondition::absent, Precondition::matching);
         }
         Ok(Flow { request, form, entered, version, precondition })
     }

@@ -249,10 +249,7 @@ impl DeliveryWorker {
 
     /// Returns a progress report if the progress has changed.
     pub(super) fn report(&self) -> Option<DeliveryReport> {
-        let mut progress = self.queue.progress();
-        if self.context.metadata.reads.format_level() < state::WEBHOOK_GAPS_LEVEL {
-            progress.gaps = 0;
-        }
+        let progress = self.queue.progress();
         if progress == self.reported {
             return None;
         }

@@ -10,7 +10,7 @@ use domain::site::SiteId;
 use parking_lot::Mutex;
 use state::command::{EventsChange, SiteReport};
 use state::rows::{SiteContact, SiteCounts};
-use state::{Command, SAFETY_LEVEL, view};
+use state::{Command, view};
 use tokio::sync::Notify;
 
 /// How long a poll that says nothing new may stay unreported.
@@ -24,8 +24,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Unlisted {
     #[error("the site has not logged in; give it an account")]
     Anonymous,
-    #[error("the registry lists sites only after all of its nodes are upgraded")]
-    NotUpgraded,
     #[error(
         "an account can have {} sites, and a registry {}; remove retired ones with `cluster-cli site remove`",
         SiteCounts::MAX.of_owner,
@@ -106,9 +104,6 @@ impl Reporter {
     }
 
     pub(super) fn record(&self, site: SiteId, contact: SiteContact) -> Result<(), Unlisted> {
-        if self.metadata.reads.format_level() < SAFETY_LEVEL {
-            return Err(Unlisted::NotUpgraded);
-        }
         // Lock first, so that the view includes every report that has left the buffer.
         let mut buffer = self.buffer.lock();
         let view = self.metadata.reads.local_view()?;

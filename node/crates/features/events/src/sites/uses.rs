@@ -4,7 +4,6 @@ use boxed::boxed;
 use consensus::{Origin, ProposeError};
 use domain::site::{SiteId, UseReply, UseReport, fingerprint};
 use state::command::{Command, EventsChange};
-use state::level::IN_USE_LEVEL;
 use state::rows::SiteUse;
 use state::view::{self, View};
 
@@ -32,7 +31,7 @@ impl Sites {
     ) -> Result<UseReply, ExchangeError> {
         let metadata = &self.reporter.metadata;
         let (reply, row) = decide(&metadata.reads.local_view()?, site.as_ref(), scope, report)?;
-        if let Some((site, row)) = site.zip(row).filter(|_| metadata.reads.format_level() >= IN_USE_LEVEL) {
+        if let Some((site, row)) = site.zip(row) {
             metadata.writes.propose(Origin::system(), Command::Events(EventsChange::ReportSiteUse(site, row))).await?;
         }
         Ok(reply)

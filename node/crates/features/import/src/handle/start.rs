@@ -12,7 +12,7 @@ use proto::admin::{
 };
 use remotes::OperationError;
 use state::rows::{ImportJob, Region, Remote, RemoteKind};
-use state::{SAFETY_LEVEL, View, view};
+use state::{View, view};
 
 use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
 use crate::job::Job;
@@ -153,12 +153,6 @@ impl Handle {
         if job.settings.options.follow && is_storage(&job.row.remote.url) {
             return Err(OperationError::invalid("--follow needs a registry", "use --every for a directory or bucket"));
         }
-        if let Some(flag) = job.settings.options.newest_flag()
-            && self.services.reads.format_level() < SAFETY_LEVEL
-        {
-            let message = format!("{flag} needs a newer format level");
-            return Err(OperationError::invalid(message, "finish the upgrade first"));
-        }
         let source = self.services.open(job).await.map_err(unusable)?;
         job.settings.export = ExportId::of(&*source);
         job.settings.kind = source.kind();
@@ -184,7 +178,7 @@ impl Handle {
         if job.settings.options.follow && job.settings.default_site.is_empty() {
             job.settings.default_site = self.default_site(&job.row.name);
         }
-        // Checks the name, the filters, the caller's role and the format level before the source is contacted.
+        // Checks the name, the filters and the caller's role before the source is contacted.
         self.services.propose(Origin { is_dry_run: true, ..origin }, set_job(&job)).await?;
         let connection = connection.unwrap_or_default();
         if let Some(existing) = &existing

@@ -128,7 +128,8 @@ fn add_robot_use(services: &Services, access: &AccessControl, accounts: &mut [Ap
     let view = services.metadata.local_view()?;
     for robot in accounts.iter_mut().filter(|account| account.is_robot) {
         (robot.last_used_ms, robot.previous_secret) = robot_use(services, &view, access, &robot.name)?;
-        robot.supports_overlap = services.metadata.format_level() >= state::NAMESPACES_LEVEL;
+        // The CLI of 853f3a62 refuses an overlap without this.
+        robot.supports_overlap = true;
     }
     Ok(())
 }

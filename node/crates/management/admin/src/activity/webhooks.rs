@@ -31,14 +31,6 @@ pub(crate) fn belongs_to_operators(context: &Context, name: &str) -> Result<bool
     Ok(context.view().webhook(name)?.is_some_and(|hook| !hook.subscription.belongs_to_team))
 }
 
-fn require_teams(context: &Context) -> Result<(), Error> {
-    if context.services().metadata.format_level() < state::TEAMS_LEVEL {
-        let message = "teams can manage webhooks only after all nodes have been upgraded";
-        return Err(Error::precondition(message, "ask an operator to finish the upgrade"));
-    }
-    Ok(())
-}
-
 #[boxed]
 impl Mutation<ChangeWebhookResponse> for ChangeWebhookRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
@@ -47,8 +39,7 @@ impl Mutation<ChangeWebhookResponse> for ChangeWebhookRequest {
         if caller.may(Operation::ChangeWebhook) {
             return Ok(());
         }
-        // A test request does not pass `apply`, which checks these again.
-        require_teams(caller)?;
+        // A test request does not pass `apply`, which checks this again.
         if belongs_to_operators(caller, name)? {
             let message = format!("the name `{name}` is taken by a webhook of the operators");
             return Err(caller.denied(message, "choose another name, or ask an operator"));
@@ -122,7 +113,6 @@ fn complete(
         settings.kinds = kinds.map(|kind| kind.name().to_owned()).collect();
     }
     let Some((namespace, _)) = team_name(name).filter(|_| add.for_team) else { return Ok((add, before)) };
-    require_teams(context)?;
     if settings.prefix.is_empty() {
         namespace.clone_into(&mut settings.prefix);
     }

@@ -26,7 +26,8 @@ pub fn report(services: &Services, node: NodeId, PeerThroughput { bytes, link }:
             .then(|| tcp.retransmitted_bytes as f64 * 100.0 / tcp.sent_bytes as f64),
         congestion_control: tcp.congestion_control,
         bandwidth_limit: link.bandwidth_limit,
-        needs_upgrade: link.needs_upgrade,
+        // The published JSON schema requires the field.
+        needs_upgrade: false,
         is_bbr_disabled: !tls::congestion::is_bbr_enabled(),
     }
 }
@@ -66,8 +67,6 @@ pub fn advice(link: &Link) -> Option<String> {
         link.connections > 0 && !link.congestion_control.is_empty() && !link.congestion_control.starts_with("bbr");
     let advice = if let Some(limit) = link.bandwidth_limit {
         return Some(format!("raise replication.bandwidth on the receiver, which allows {}/s", format_size(limit)));
-    } else if link.needs_upgrade {
-        "upgrade the receiver, so that a layer can use several connections"
     } else if lacks_bbr && link.is_bbr_disabled {
         "set peer.bbr = true on the sender, and restart its node"
     } else if lacks_bbr {
@@ -91,7 +90,6 @@ mod tests {
             (link("cubic"), "modprobe"),
             (Link { is_bbr_disabled: true, ..link("cubic") }, "peer.bbr"),
             (Link { bandwidth_limit: Some(250_000), ..link("cubic") }, "replication.bandwidth"),
-            (Link { needs_upgrade: true, ..link("bbr") }, "upgrade"),
             (Link { retransmitted_percent: Some(5.0), ..link("bbr") }, "loses packets"),
         ] {
             assert!(advice(&link).unwrap().contains(expected), "{link:?}");

@@ -162,11 +162,9 @@ pub(crate) fn replicated_status(services: &Services, view: &View) -> Result<Clus
         answered_by: services.metadata.identity().node.0,
         revision: view.revision().0,
         format_level: meta.as_ref().map_or(0, |meta| meta.format_level),
+        consensus: Some(latency::settings_to_api(&view.consensus_settings()?)),
         ..ClusterStatusResponse::default()
     };
-    if response.format_level >= state::LEASE_LEVEL {
-        response.consensus = Some(latency::settings_to_api(&view.consensus_settings()?));
-    }
     let now_ms = meta.map_or(0, |meta| meta.cluster_time_ms);
     let domains = view.failure_domains()?;
     let lease_excluded = view.consensus_settings()?.lease_excluded;

@@ -12,7 +12,6 @@ use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Reference, RepositoryName, Revision};
 use runtime::clock;
 use state::command::{Command, TrashChange};
-use state::level::IN_USE_LEVEL;
 use state::outcome::Refusal;
 use state::rows::{Actions, TrashAction, TrashReport};
 use state::{Outcome, Resource, View};
@@ -88,9 +87,7 @@ impl Mutation<TrashOperation> for TrashRequest {
         let (target, change) = self.target()?;
         let target = Target { visibility: write.visibility().clone(), ..target };
         let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
-        // Below that level nothing is deployed, and older nodes could not read the flag.
-        let is_forced = self.is_forced && write.require_level(IN_USE_LEVEL).is_ok();
-        let origin = Origin { is_forced, ..write.origin() };
+        let origin = Origin { is_forced: self.is_forced, ..write.origin() };
         let done = commit(write.services(), origin, &target, confine(write, change)?).await;
         let mut done = done.map_err(|error| write.explain_denial(&target.repository, needed, error))?;
         let change = &mut plan.change;

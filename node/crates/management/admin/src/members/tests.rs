@@ -16,7 +16,6 @@ fn incomplete_or_ambiguous_member_never_selects_the_region() {
     {
         let error = Selector::parse(region, Some(&member)).unwrap_err();
         assert_eq!(error.kind, ErrorKind::InvalidArgument);
-        assert!(!error.message.contains("invalid region name"), "the CLI takes that for an older node");
     }
 }
 

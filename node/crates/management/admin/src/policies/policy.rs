@@ -162,7 +162,8 @@ pub fn policies(
         next,
         next_retention_ms: None,
         caches: all.caches.iter().cloned().collect(),
-        inherits_all: !all.stores_copies,
+        // Without this, the CLI of 853f3a62 copies inherited values into each policy.
+        inherits_all: true,
         effective: name.map(|name| effective_if_other(view, name.as_str(), &teams)).transpose()?.flatten(),
         teams: teams.into_iter().map(|layer| team_to_api(layer.prefix, team::to_settings(layer.settings))).collect(),
     })

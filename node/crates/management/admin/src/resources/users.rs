@@ -101,9 +101,6 @@ pub async fn put(context: &Context, PutUser { user, password, groups, disabled }
         return Err(Error::precondition(format!("`{user}` is a robot, not a user"), "choose another name"));
     }
     let disabled = disabled.filter(|wanted| *wanted != before.as_ref().is_some_and(|user| user.is_disabled));
-    if disabled.is_some() {
-        write.require_level(state::TEAMS_LEVEL)?;
-    }
     request.is_new = before.is_none();
     if let Some(password) = password {
         request.kept = hash_if_changed(before, password).await?.unwrap_or_default();

@@ -8,9 +8,8 @@ use domain::{RepositoryName, Role};
 use schemars::JsonSchema;
 use serde::Serialize;
 use state::access::AccessControl;
-use state::outcome::Refusal;
 use state::rows::{Actions, Policy};
-use state::{MANAGEMENT_LEVEL, Resource, View};
+use state::{Resource, View};
 use tokio_util::sync::CancellationToken;
 
 use super::precondition::Precondition;
@@ -316,17 +315,6 @@ impl Context {
 
     pub(crate) fn access(&self) -> &AccessControl {
         self.viewer.access()
-    }
-
-    /// False below the format level at which `apply` can check the version of a resource.
-    pub fn supports_preconditions(&self) -> bool {
-        self.services().metadata.format_level() >= MANAGEMENT_LEVEL
-    }
-
-    /// Fails for a feature that nodes running an older release would misinterpret.
-    pub(crate) fn require_level(&self, needed: u32) -> Result<(), Error> {
-        let active = self.services().metadata.format_level();
-        if active >= needed { Ok(()) } else { Err(Refusal::LevelNotActive { needed, active }.into()) }
     }
 
     /// Parses the name of a repository that exists, and that the caller may see.

@@ -196,7 +196,7 @@ impl Write {
     }
 
     fn is_conditional(&self) -> bool {
-        !self.precondition.is_empty() || (self.is_pinned && self.supports_preconditions())
+        !self.precondition.is_empty() || self.is_pinned
     }
 
     /// The origin of the commands, with which `apply` checks the caller and the resource's version again.

@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use runtime::clock::{self, Instant};
 use state::View;
 use state::command::{Command, GateChange};
-use state::level::IN_USE_LEVEL;
 
 use super::scan::find::usage;
 use super::signers::author;
@@ -46,7 +45,6 @@ impl Mutation<SetBlockResponse> for SetBlockRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan<SetBlockResponse>, Error> {
-        context.require_level(IN_USE_LEVEL)?;
         collect_pulls(context.services()).await?;
         let request = self.clone();
         context.refreshed()?.blocking(move |context| plan(context.view(), request)).await

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use domain::{Digest, RepositoryName, Revision, Tag};
+use state::View;
 use state::command::Ingest;
 use state::rows::{ImportPhase, Manifest, TagRow};
 use state::view::Error;
-use state::{SAFETY_LEVEL, View};
 
 use crate::failure::Failure;
 use crate::job::Job;
@@ -39,13 +39,12 @@ fn supersedes(job: &Job, other: &Job) -> bool {
         && exports.is_some_and(|(new, old)| new.cluster == old.cluster && new.position >= old.position)
 }
 
-fn is_export(view: &View, job: &Job) -> Result<bool, Error> {
-    let has_level = view.meta()?.is_some_and(|meta| meta.format_level >= SAFETY_LEVEL);
-    Ok(job.settings.options.restore || (job.settings.export.is_some() && has_level))
+fn is_export(job: &Job) -> bool {
+    job.settings.options.restore || job.settings.export.is_some()
 }
 
 fn prunable_manifests(view: &View, job: &Job) -> Result<Manifests, Error> {
-    if is_export(view, job)? {
+    if is_export(job) {
         return Ok(if job.settings.options.tags.is_empty() { Manifests::Unexported } else { Manifests::Kept });
     }
     // During a cut-over, clients' pulls by digest also bring manifests.
@@ -68,7 +67,7 @@ impl Scope {
 
     fn read(view: &View, job: &Job) -> Result<Scope, Error> {
         let mut scope = Scope::of_job(view, job)?;
-        if !is_export(view, job)? {
+        if !is_export(job) {
             return Ok(Scope { repositories: view.import_repositories(&job.row, REPOSITORIES_MAX)?, ..scope });
         }
         for row in view.imports()? {

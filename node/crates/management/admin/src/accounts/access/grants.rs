@@ -2,14 +2,13 @@
 
 use boxed::boxed;
 use domain::Role;
-use domain::role::{is_operator_name, is_user_name, is_user_robot_name};
 use itertools::Itertools;
+use state::Resource;
 use state::access::{
     ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, allows_anonymous_writes, covers, is_anonymous_grantee,
 };
 use state::command::{AuthChange, Command};
 use state::rows::{Actions, Grant};
-use state::{IDENTITY_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
 
 use super::warnings;
 use crate::runner::{Warning, WarningCode};
@@ -73,7 +72,7 @@ impl Mutation for SetGrantRequest {
             Plan::put(old.is_some(), &subject, differences, command.options("--tags", &grant.tags))
         };
         if plan.change.changed || context.intent.always_commit {
-            validate(context, &prefix, &grantee, &grant)?;
+            validate(context, &grantee, &grant)?;
             let metadata = &context.services().metadata;
             plan.change.warnings =
                 warnings(metadata, &prefix, &grantee, &grant, appears_unclaimed(context, &grantee)).await?;
@@ -84,18 +83,8 @@ impl Mutation for SetGrantRequest {
     }
 }
 
-fn validate(context: &Context, prefix: &str, grantee: &str, grant: &Grant) -> Result<(), Error> {
-    let access = context.access();
-    if let Some(namespace) = access.namespace_of(grantee) {
-        let is_external = !grant.actions.is_empty() && !covers(namespace, prefix);
-        context.require_level(if is_external { NAMESPACES_LEVEL } else { TEAMS_LEVEL })?;
-    } else if is_user_robot_name(grantee) {
-        context.require_level(IDENTITY_LEVEL)?;
-    } else if is_user_name(grantee) && !is_operator_name(grantee) {
-        context.require_level(SAFETY_LEVEL)?;
-    }
+fn validate(context: &Context, grantee: &str, grant: &Grant) -> Result<(), Error> {
     if let Some(text) = grantee.strip_prefix(NETWORK_PREFIX) {
-        context.require_level(REMOTE_LEVEL)?;
         let hint = "use a grantee such as net:10.0.0.0/8";
         let network = text.parse::<domain::Network>().map_err(|error| Error::invalid(error.to_string(), hint))?;
         if network.to_string() != text {

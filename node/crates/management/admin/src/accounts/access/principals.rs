@@ -10,11 +10,11 @@ use domain::text::shell_word;
 use domain::token::{OIDC_PREFIX, ROBOT_HASH_PREFIX};
 use domain::units::exact_duration;
 use itertools::Itertools;
+use state::Resource;
 use state::access::AccessControl;
 use state::command::{AuthChange, Command, NO_EXPIRY, SetPrincipal, TeamChange};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::Principal;
-use state::{AUDIT_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
 
 use super::warnings;
 use crate::error::{Remedy, Step, VERSION_HINT};
@@ -83,27 +83,19 @@ fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrinci
             "invalid credential: expected an argon2id hash, a robot secret, or an https:// issuer URL with claims";
         return Err(Error::invalid(message, VERSION_HINT));
     }
-    if credential.as_ref().is_some_and(|credential| credential.starts_with(OIDC_PREFIX)) {
-        context.require_level(AUDIT_LEVEL)?;
-    }
     let has_password = credential.as_ref().is_some_and(|credential| StoredCredential(credential).is_slow_to_verify());
     if has_password && !is_operator_name(&name) {
         if !is_user_name(&name) {
             return Err(Error::invalid("invalid name for a user", format!("use {USER_NAME_RULE}")));
         }
-        context.require_level(SAFETY_LEVEL)?;
-    } else if is_user_robot_name(&name) {
-        context.require_level(IDENTITY_LEVEL)?;
-        if credential.as_ref().is_some_and(|credential| !credential.starts_with(ROBOT_HASH_PREFIX)) {
-            let hint = Step::Secret.by("`cluster-cli robot create`, without --issuer");
-            return Err(Error::invalid("a user's robot can only authenticate with a secret", hint));
-        }
+    } else if is_user_robot_name(&name)
+        && credential.as_ref().is_some_and(|credential| !credential.starts_with(ROBOT_HASH_PREFIX))
+    {
+        let hint = Step::Secret.by("`cluster-cli robot create`, without --issuer");
+        return Err(Error::invalid("a user's robot can only authenticate with a secret", hint));
     }
     let access = context.access();
     let is_team_robot = !has_password && access.namespace_of(&name).is_some();
-    if is_team_robot {
-        context.require_level(TEAMS_LEVEL)?;
-    }
     match (is_new, access.account(&name).is_some()) {
         (true, true) => {
             let hint = Step::Renew
@@ -114,9 +106,6 @@ fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrinci
         _ => {}
     }
     check_identity(access, &name, credential.as_deref(), is_new)?;
-    if ttl_ms == Some(NO_EXPIRY) {
-        context.require_level(MANAGEMENT_LEVEL)?;
-    }
     // A team robot is in no group of the operators, so an empty list changes nothing.
     let groups = groups.filter(|groups| !is_team_robot || !groups.names.is_empty());
     let groups = groups.map(|groups| groups.names.into_iter().collect());

@@ -12,7 +12,6 @@ use futures_util::future::try_join_all;
 use itertools::Itertools as _;
 use runtime::clock;
 use state::command::{Command, DeploymentReport, ImageName};
-use state::level::IN_USE_LEVEL;
 use state::rows::{Actions, Deployment};
 
 use super::NAMED_MAX;
@@ -49,7 +48,6 @@ impl Mutation<ReportDeploymentsResponse> for ReportDeploymentsRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan<ReportDeploymentsResponse>, Error> {
-        context.require_level(IN_USE_LEVEL)?;
         if !is_site_name(&self.name) {
             return Err(Error::invalid("the reporter's name is not valid", "use a name such as prod-eu"));
         }

@@ -69,7 +69,7 @@ pub async fn unused(context: &Context, request: ListUnusedRequest) -> Result<Lis
 
 fn warning(start_ms: u64, since_ms: Option<u64>, not_counting: &str, has_quorum: bool) -> Option<String> {
     let (cause, next_step) = match since_ms {
-        None => ("pulls are not counted at this cluster's format level".to_owned(), "upgrade all nodes"),
+        None => ("pull counting has not begun".to_owned(), "start all nodes, so that the upgrade can finish"),
         Some(_) if !not_counting.is_empty() => {
             (format!("pulls are not counted in {not_counting}"), "set `reads.pull_count_interval` there")
         }
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(warning(2000, Some(2000), "", true), None);
         for (warning, cause) in [
             (warning(2000, Some(3000), "", true), "began at 1970-01-01 00:00:03"),
-            (warning(2000, None, "", true), "format level"),
+            (warning(2000, None, "", true), "has not begun"),
             (warning(2000, Some(1), "tokyo", true), "not counted in tokyo"),
             (warning(2000, Some(1), "", false), "no quorum"),
         ] {

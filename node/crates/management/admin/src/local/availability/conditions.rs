@@ -45,8 +45,7 @@ impl NodeCondition {
             broken_links: status.broken_links.clone(),
             is_repair_paused: status.confirm_loss,
             damaged: status.damage.iter().flat_map(|damage| &damage.replicas).filter_map(parse).collect(),
-            // An older release lists nothing.
-            has_unlisted_damage: status.damage.as_ref().map_or(status.confirm_loss, |damage| damage.has_more),
+            has_unlisted_damage: status.damage.as_ref().is_some_and(|damage| damage.has_more),
         }
     }
 }

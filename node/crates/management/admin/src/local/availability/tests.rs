@@ -248,7 +248,7 @@ fn paused_repair_affects_the_listed_replicas_or_all_if_the_list_is_incomplete() 
     let mut fixture = Fixture::with_images(2);
     let replicas = vec![DamagedReplica { digest: layer(1).to_string(), replica: REPLICA.as_bytes().to_vec().into() }];
     let listed = |has_more| Some(ReplicaDamage { replicas: replicas.clone(), has_more });
-    for (damage, images) in [(listed(false), 1), (listed(true), 2), (None, 2)] {
+    for (damage, images) in [(listed(false), 1), (listed(true), 2)] {
         let status = NodeStatusResponse { confirm_loss: true, damage, ..Default::default() };
         fixture.availability.observe(NODE, Some(&status));
         assert_eq!(fixture.unavailable().len(), images);

@@ -7,8 +7,6 @@ use domain::repository::prefix_argument;
 use itertools::Itertools as _;
 use policy::{Policies, PolicySettings, QuotaLimits, Setting, describe_prefix};
 use state::command::{Inherit, SetPolicy};
-use state::level::SAFETY_LEVEL;
-use state::outcome::Refusal;
 use state::rows::{Placement, Quota};
 use state::view::{Error as StateError, View};
 
@@ -58,7 +56,7 @@ pub fn read(view: &View, prefixes: &[&str]) -> Result<Policies, StateError> {
         own.insert(prefix, settings);
     }
     let caches = view.upstreams()?.into_iter().map(|upstream| upstream.prefix).collect();
-    Ok(Policies { own, caches, stores_copies: meta.is_some_and(|meta| meta.format_level < SAFETY_LEVEL) })
+    Ok(Policies { own, caches })
 }
 
 pub(crate) fn storage_regions(view: &View) -> Result<usize, StateError> {
@@ -74,7 +72,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
         return Err(Error::new(kind, message, Step::Policy.by("run `cluster-cli policy show` to list the policies")));
     }
     check_prefix(prefix)?;
-    let mut named = PolicySettings::from_request(request);
+    let named = PolicySettings::from_request(request);
     check_inherit(request, &named)?;
     named.check()?;
     policies.apply(request);
@@ -85,15 +83,6 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
         let hint = format!("set both: cluster-cli policy set {argument} --placement REGION,REGION --residency strict");
         return Err(Error::invalid(message, hint));
     }
-    if policies.stores_copies {
-        // These levels cannot follow a parent, and their residency and scanning are always off.
-        let copied = Setting::COPIED.into_iter().filter(|setting| setting.is_inherited_by(request));
-        named.fill(copied, &policies.inherited(prefix));
-        if [named.strict_residency.take(), named.scan.take()].contains(&Some(true)) {
-            let active = view.meta()?.map_or(0, |meta| meta.format_level);
-            return Err(Refusal::LevelNotActive { needed: SAFETY_LEVEL, active }.into());
-        }
-    }
     let inherits = |setting: Setting| setting.is_inherited_by(request) && !named.has(setting);
     let inherit = Inherit {
         placement: inherits(Setting::Placement),
@@ -103,8 +92,8 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
         durability: inherits(Setting::Durability),
         sparse: inherits(Setting::Sparse),
         immutable_tags: inherits(Setting::ImmutableTags),
-        residency: inherits(Setting::Residency) && !policies.stores_copies,
-        scan: inherits(Setting::Scan) && !policies.stores_copies,
+        residency: inherits(Setting::Residency),
+        scan: inherits(Setting::Scan),
     };
     Ok(SetPolicy {
         prefix: prefix.clone(),

@@ -11,10 +11,9 @@ use proptest::option::weighted;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use state::command::{NewNode, Proposal, ProposalSource, RemoteChange};
-use state::level::SAFETY_LEVEL;
 use state::rows::Upstream;
 use state::view::Freshness;
-use state::{Batch, Command, TABLE};
+use state::{Batch, Command, FORMAT_LEVEL, TABLE};
 
 use super::model::to_command;
 use super::*;
@@ -35,13 +34,13 @@ fn node(region: &str) -> NewNode {
 }
 
 /// Two regions and a cache.
-pub(crate) fn new_cluster(database: &Database, format_level: u32) -> View {
+pub(crate) fn new_cluster(database: &Database) -> View {
     let command = Command::Genesis {
         cluster: ClusterId([9; 16]),
         mac_key: [8; 32],
         node: node("paris"),
         durability: Durability::Majority,
-        format_level,
+        format_level: FORMAT_LEVEL,
         login: false,
     };
     let proposal = Proposal {
@@ -60,7 +59,7 @@ pub(crate) fn new_cluster(database: &Database, format_level: u32) -> View {
     let join = Command::AdmitNode {
         node: node("tokyo"),
         replace: None,
-        format_level_max: SAFETY_LEVEL,
+        format_level_max: FORMAT_LEVEL,
         join_attempt: JoinAttemptId([2; 16]),
         witness: false,
         token: None,
@@ -117,9 +116,6 @@ fn run_plan(mut view: View, edits: BTreeMap<&str, Option<PolicySettings>>) -> Vi
     let mut wanted = current.clone();
     for (prefix, settings) in edits {
         match settings {
-            Some(own) if current.stores_copies => {
-                wanted.replace(prefix, PolicySettings { strict_residency: None, scan: None, ..own })
-            }
             Some(own) => wanted.replace(prefix, own),
             None => wanted.own.retain(|other, _| other != prefix || other.is_empty()),
         }
@@ -146,7 +142,7 @@ fn read_of_one_prefix_equals_the_full_read_without_unrelated_policies() {
     let database = Database::in_memory(&[TABLE]).unwrap();
     let settings = PolicySettings { schema1: Some(true), sparse: Some(true), ..Default::default() };
     let edits = ["a", "a-b", "a/b", "a/b/c", "a/bc"].map(|prefix| (prefix, Some(settings.clone())));
-    let view = run_plan(new_cluster(&database, SAFETY_LEVEL), edits.into());
+    let view = run_plan(new_cluster(&database), edits.into());
     let all = read(&view, &[""]).unwrap();
     let related = read(&view, &["a/b"]).unwrap();
     assert_eq!(all.own.len(), 6);
@@ -162,10 +158,9 @@ proptest! {
     #[test]
     #[ignore = "runs by area"]
     fn plans_reach_their_goal_in_the_state_machine_without_mixing_rules(
-        level in select(vec![SAFETY_LEVEL - 1, SAFETY_LEVEL, SAFETY_LEVEL]),
         rounds in vec(vec((select(PREFIXES), weighted(0.75, any_settings())), 1..6), 3),
     ) {
         let database = Database::in_memory(&[TABLE]).unwrap();
-        rounds.into_iter().map(BTreeMap::from_iter).fold(new_cluster(&database, level), run_plan);
+        rounds.into_iter().map(BTreeMap::from_iter).fold(new_cluster(&database), run_plan);
     }
 }

@@ -51,12 +51,6 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
         findings.warnings.extend(ineffective::warnings(&after, &request.prefix, &named, &Visibility::all())?);
         findings.warnings.extend(ineffective::under_teams(&after, &request.prefix, &named)?);
     }
-    if old.stores_copies
-        && requests.iter().any(|request| Setting::COPIED.iter().any(|setting| setting.is_inherited_by(request)))
-    {
-        let warning = "below format level 14, the parent's value is copied once; repeat this after the upgrade";
-        findings.warnings.push(warning.to_owned());
-    }
     let has_new_rules = |name: &str| {
         let [was, is] = [&old, &new].map(|all| all.source(name, Setting::Retention));
         let is_named = requests.iter().any(|request| request.retention.is_some() && is == Some(&request.prefix));

@@ -106,9 +106,9 @@ mod tests {
     use bytes::Bytes;
     use domain::{Digest, RepositoryName, Tag};
     use kv::database::Database;
+    use state::TABLE;
     use state::command::{Command, PutManifest, SetPolicy};
     use state::rows::Retention;
-    use state::{TABLE, TEAMS_LEVEL};
 
     use super::*;
     use crate::policies::policy::tests::new_cluster;
@@ -133,7 +133,7 @@ mod tests {
             })));
         }
         let database = Database::in_memory(&[TABLE]).unwrap();
-        let view = new_cluster(&database, TEAMS_LEVEL).after(&commands).unwrap().unwrap();
+        let view = new_cluster(&database).after(&commands).unwrap().unwrap();
         let deletions = |visibility: Visibility| {
             let settings = TeamSettings { immutable_tags: vec!["v*".to_owned()], ..TeamSettings::default() };
             preview(&view, &[("org/shop".to_owned(), settings)].into(), &visibility).unwrap().deletions

@@ -10,11 +10,11 @@ use itertools::Itertools as _;
 use policy::{PolicySettings, QuotaLimits};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use state::View;
 use state::access::{ALL_CLIENTS, NETWORK_PREFIX, covers};
 use state::command::{Command, TeamChange};
 use state::outcome::{Refusal, TeamRefusal};
 use state::rows::{ImportPhase, PolicyLayer};
-use state::{NAMESPACES_LEVEL, View};
 
 use super::overview::{NAMES_MAX, settings};
 use crate::parse::parse_repository;
@@ -129,14 +129,7 @@ impl Mutation for CreateNamespaceRequest {
             let checked = set_up(&context.clone().with_dry_run(true), self).await?;
             plan.change.warnings.extend(checked.warnings);
         }
-        match context.require_level(NAMESPACES_LEVEL) {
-            Ok(()) => {
-                Ok(plan.proposing(Command::Team(TeamChange::CreateNamespace { name, keeps_trash: self.keep_trash })))
-            }
-            // At lower levels, a namespace exists through its admins.
-            Err(_) if !self.admins.is_empty() => Ok(plan),
-            Err(error) => Err(error),
-        }
+        Ok(plan.proposing(Command::Team(TeamChange::CreateNamespace { name, keeps_trash: self.keep_trash })))
     }
 
     /// The namespace is recorded last, so that a request can be repeated if it fails before the grant. A removed
@@ -335,7 +328,6 @@ impl Mutation for RemoveNamespaceRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
-        context.require_level(NAMESPACES_LEVEL)?;
         let request = self.clone();
         context.blocking(move |context| plan_removal(context, &request)).await
     }

@@ -10,7 +10,7 @@ use state::outcome::ScanRefusal;
 use state::rows::{ScanJobId, ScanJobKind, ScanWorkerReport};
 
 use super::database;
-use super::worker::{Worker, deleted_image, parse_digest, refused};
+use super::worker::{Worker, check_scanner, deleted_image, parse_digest, refused};
 use crate::types::ScanWorker;
 use crate::{Error, Services};
 
@@ -23,6 +23,7 @@ const ROUNDS_MAX: usize = 4;
 /// Proposes nothing while the worker is known and there is no work for it.
 #[boxed]
 pub async fn claim(services: &Services, worker: &Worker, request: ClaimRequest) -> Result<Claim, Error> {
+    check_scanner(&request.scanner)?;
     let is_dry_run = worker.origin.is_dry_run;
     if !is_dry_run {
         register(services, worker, &request).await?;

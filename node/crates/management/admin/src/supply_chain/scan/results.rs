@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use boxed::boxed;
 use bytes::Bytes;
-use domain::{Digest, RepositoryName, Revision};
+use domain::{Digest, Revision};
 use futures_util::future::try_join_all;
 use runtime::clock::{self, Instant};
 use scans::protocol::{CatalogResult, Outcome, RescanResult, Submission};
 use scans::{Findings, PackageSet};
 use state::command::{JobOutcome, JobResult, ScanChange};
 use state::outcome::ScanRefusal;
-use state::rows::{FindingCounts, Gate, NewAdvisory, ScanDocuments, ScanFindings, ScanJobId, ScanJobKind, ScanStatus};
-use state::{VERDICTS_LEVEL, View};
+use state::rows::{FindingCounts, NewAdvisory, ScanDocuments, ScanFindings, ScanJobId, ScanJobKind, ScanStatus};
 
 use super::documents::{Document, check_residency};
 use super::jobs::obstacle;
-use super::worker::{Worker, parse_digest, refused};
+use super::worker::{Worker, check_scanner, parse_digest, refused};
 use crate::{Error, ErrorKind, Services};
 
 /// The results in one log entry. Each can name 200 advisories.
@@ -102,17 +101,14 @@ fn catalog_payload(result: CatalogResult) -> Result<Payload, scans::Error> {
 }
 
 /// Refuses the whole submission if one result is malformed, or outside the worker's grants.
-fn validate(worker: &Worker, body: &[u8], format_level: u32) -> Result<Batch, Error> {
+fn validate(worker: &Worker, body: &[u8]) -> Result<Batch, Error> {
     let Submission { scanner, generation, catalogs, rescans } = Submission::decode(body).map_err(invalid)?;
+    check_scanner(&scanner)?;
     let job = |kind, repository: &str, digest: &str| -> Result<ScanJobId, Error> {
         Ok(ScanJobId { kind, repository: worker.authorize(repository)?, digest: parse_digest(digest)? })
     };
     let mut results = Vec::new();
-    for mut result in catalogs {
-        // Below this level, one image is catalogued for its whole package set, so the set's digest must stay.
-        if format_level < VERDICTS_LEVEL {
-            result.analysis.clear();
-        }
+    for result in catalogs {
         let job = job(ScanJobKind::Catalog, &result.repository, &result.digest)?;
         let fence = Revision(result.lease);
         results.push(Validated { job, fence, payload: catalog_payload(result).map_err(invalid)? });
@@ -128,71 +124,16 @@ fn validate(worker: &Worker, body: &[u8], format_level: u32) -> Result<Batch, Er
     Ok(Batch { scanner, generation, results })
 }
 
-/// Below [`VERDICTS_LEVEL`], a pull gate refuses a scanned image as soon as a later scan is partial. It tolerates a
-/// failed one, for which the upgrade then gives notice.
-fn stops_pulls_without_notice(view: &View, Validated { job, payload, .. }: &Validated) -> Result<bool, Error> {
-    let Payload::Catalogued { status, content, .. } = payload else { return Ok(false) };
-    let is_covered = content.as_ref().is_some_and(|content| content.findings.uncovered.is_empty());
-    let has_findings = view.image_scan(&job.repository, &job.digest)?.is_some_and(|scan| scan.documents.is_some());
-    if !has_findings || *status == ScanStatus::Scanned && is_covered {
-        return Ok(false);
-    }
-    // Other repositories reuse the result.
-    for repository in view.scan_repositories(&job.digest)? {
-        let earlier = view.image_scan(&repository, &job.digest)?;
-        if earlier.is_some_and(|scan| scan.documents.is_some() && scan.status != ScanStatus::Incomplete)
-            && refuses_partial_scans(view, &repository)?
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-fn refuses_partial_scans(view: &View, repository: &RepositoryName) -> Result<bool, Error> {
-    let refuses = |gate: &Gate| gate.pulls && gate.deny.is_some() && !gate.allow_unscanned && !gate.observe;
-    Ok(view.gates_of(repository)?.iter().any(|(_, row)| refuses(&row.gate)))
-}
-
-/// Below [`VERDICTS_LEVEL`], a gap in the coverage must not reach the served images that share the package set.
-fn limit_gap_to_image(view: &View, payload: &mut Payload) -> Result<(), Error> {
-    let Payload::Catalogued { status, reason, content: Some(content) } = payload else { return Ok(()) };
-    if content.findings.uncovered.is_empty() {
-        return Ok(());
-    }
-    let mut is_gated = false;
-    for repository in view.scan_repositories(&content.packages.digest)? {
-        let set = view.package_set(&repository, &content.packages.digest)?;
-        if set.is_some_and(|set| !set.findings.uncovered.is_empty()) {
-            return Ok(());
-        }
-        is_gated = is_gated || refuses_partial_scans(view, &repository)?;
-    }
-    if is_gated {
-        *status = ScanStatus::Incomplete;
-        *reason = format!("there are no current advisories for {}", std::mem::take(&mut content.findings.uncovered));
-    }
-    Ok(())
-}
-
 /// Leaves out the results whose jobs have ended, and fails if no other is left.
 fn keep_running(services: &Services, generation: u64, results: Vec<Validated>) -> Result<Vec<Validated>, Error> {
     let view = services.metadata.local_view()?;
     let mut error = Error::invalid("the submission has no results", "send at least one");
     let mut running = Vec::new();
-    for mut result in results {
+    for result in results {
         check_residency(services, &result.job.repository)?;
         match obstacle(&view, &result.job, result.fence)? {
             Some(obstacle) => error = obstacle,
-            None if services.metadata.format_level() >= VERDICTS_LEVEL => running.push(result),
-            None if stops_pulls_without_notice(&view, &result)? => {
-                let reason = "the image is not fully covered; the result is withheld until format level 15".to_owned();
-                running.push(Validated { payload: Payload::Failed { reason }, ..result });
-            }
-            None => {
-                limit_gap_to_image(&view, &mut result.payload)?;
-                running.push(result);
-            }
+            None => running.push(result),
         }
     }
     if running.is_empty() {
@@ -210,8 +151,7 @@ pub async fn submit(services: &Services, worker: &Worker, body: Bytes) -> Result
     let Batch { scanner, generation, results } = {
         let _permit = services.scan_activity.decodes.acquire().await;
         let worker = worker.clone();
-        let format_level = services.metadata.format_level();
-        runtime::spawn_blocking(move || validate(&worker, &body, format_level)).await??
+        runtime::spawn_blocking(move || validate(&worker, &body)).await??
     };
     let running = keep_running(services, generation, results)?;
     if worker.origin.is_dry_run {

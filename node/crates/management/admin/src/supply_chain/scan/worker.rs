@@ -54,6 +54,15 @@ impl Worker {
     }
 }
 
+/// Refuses a worker that runs Trivy without naming the version of its analysis, because its results can miss findings.
+pub(super) fn check_scanner(scanner: &str) -> Result<(), Error> {
+    if scanner.starts_with("trivy ") && !scanner.contains(" (analysis ") {
+        let message = "this scan worker is too old, and can miss findings";
+        return Err(Error::precondition(message, "upgrade the worker to the version of the nodes"));
+    }
+    Ok(())
+}
+
 pub(super) async fn propose(services: &Services, origin: Origin, change: ScanChange) -> Result<Revision, Error> {
     services.execute(origin, Command::Scan(change)).await.map(Revision).map_err(explain)
 }
@@ -77,4 +86,15 @@ pub(super) fn deleted_image() -> Error {
 
 pub(super) fn parse_digest(text: &str) -> Result<Digest, Error> {
     Digest::parse(text).map_err(|error| Error::invalid(error, "use the digest that the job names"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trivy_worker_must_name_its_analysis() {
+        assert_eq!(check_scanner("trivy 0.70.0 (analysis 2)"), Ok(()));
+        assert_eq!(check_scanner("trivy 0.70.0").unwrap_err().kind, ErrorKind::FailedPrecondition);
+    }
 }
