@@ -122,11 +122,7 @@ impl From<RegionStatus> for RegionSummary {
         let is_ready = region.state() == RegionState::Ready;
         let backlog_blobs = region.backlog_blobs;
         let lag = Duration::from_millis(region.lag_ms);
-        let mut members: Vec<MemberSummary> = region.members.iter().map(MemberSummary::from).collect();
-        // Older releases list no members.
-        if members.is_empty() {
-            members.push(MemberSummary { name: region.name.clone(), is_ready, backlog_blobs, lag });
-        }
+        let members = region.members.iter().map(MemberSummary::from).collect();
         RegionSummary { name: region.name, is_ready, backlog_blobs, backlog_bytes: region.backlog_bytes, lag, members }
     }
 }
@@ -433,7 +429,7 @@ impl Admin {
     }
 }
 
-/// The `region` and `new_member` of a request. Only one is set, and older releases know only the first.
+/// The `region` and `new_member` of a request. Only one is set.
 fn identity_fields(member: Member) -> (String, Option<NewMember>) {
     let region = member.region.to_owned();
     if member.name == member.region && member.zone.is_none() {

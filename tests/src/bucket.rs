@@ -145,7 +145,7 @@ impl MinioServer {
         self.restart();
         vec![
             ("storage.bucket_endpoint", quoted(format!("https://{}", self.address))),
-            ("storage.bucket_authorities", quoted(folder.join("public.crt").display())),
+            ("storage.bucket_ca_file", quoted(folder.join("public.crt").display())),
         ]
     }
 

@@ -34,17 +34,17 @@ pub fn base(http: SocketAddr, peer: SocketAddr, data: &Path, profile: &str) -> S
     let mut settings = Settings::default();
     settings.set("http.listen", quoted(http));
     settings.set("peer.listen", quoted(peer));
-    settings.set("operator.listen", "\"127.0.0.1:0\"");
+    settings.set("metrics.listen", "\"127.0.0.1:0\"");
     settings.set("storage.data", format!("{:?}", data.display().to_string()));
     // Test machines may have little free space. The reserve has its own test.
     settings.set("storage.reserve_bytes", "\"64MiB\"");
     // Creating and removing thousands of prefix directories takes longer than most tests.
-    settings.set("storage.prefixes_ms_max", "0");
+    settings.set("storage.prefixes_max", quoted("0s"));
     settings.set("raft.profile", quoted(profile));
     // Most tests stop all regions at the end, so there is no point in draining or handing over.
-    settings.set("shutdown.lame_duck_ms", "0");
-    settings.set("shutdown.resolvers_ms_max", "0");
-    settings.set("shutdown.handover_ms_max", "0");
+    settings.set("shutdown.lame_duck", quoted("0s"));
+    settings.set("shutdown.resolvers_max", quoted("0s"));
+    settings.set("shutdown.handover_max", quoted("0s"));
     settings.set("log.format", "\"json\"");
     settings
 }

@@ -77,7 +77,7 @@ impl Operator {
 
     /// Starts a background scrub of all blobs on the node.
     pub async fn start_scrub(&self) -> Result<String, String> {
-        self.try_run_with("--node", "sync --read-again").await
+        self.try_run_with("--node", "sync --scrub").await
     }
 
     /// Succeeds if no webhook has pending events.

@@ -96,7 +96,7 @@ impl Testbed {
 
     async fn add_user(&self) {
         let mut cli = tokio::process::Command::from(binaries::cli());
-        cli.args(["user", "add", FLEET, "--password-stdin", "--endpoint"]).arg(self.region().endpoint());
+        cli.args(["user", "create", FLEET, "--password-stdin", "--endpoint"]).arg(self.region().endpoint());
         cli.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = cli.spawn().expect("cluster-cli runs");
         // A command that fails may exit before it reads its input.
@@ -131,7 +131,7 @@ impl Testbed {
             Backend::Upstream(source) => {
                 source.push_image(UPSTREAM_REPOSITORY, TAG, &release.image).await;
                 let flags = format!("--url {} {}", source.url(), source.allow_flags());
-                return operator.try_run(&format!("upstream add hub --prefix {FLEET} {flags}")).await.map(drop);
+                return operator.try_run(&format!("upstream create hub --prefix {FLEET} {flags}")).await.map(drop);
             }
             Backend::OtherRegion => {
                 // A paused region still fetches the blobs for which a push waits, so the push must wait for none.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tests::balancer::Balancer;
 use tests::cluster::{Options, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::scale;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -21,8 +22,8 @@ const CONCURRENT_CASES: usize = 8;
 /// one region and must finish before that region exits.
 pub(crate) fn options() -> Options {
     let mut options = crate::linearizable_options();
-    options.settings.push(("shutdown.lame_duck_ms", "10000".to_owned()));
-    options.settings.push(("shutdown.handover_ms_max", "30000".to_owned()));
+    options.settings.push(("shutdown.lame_duck", quoted("10s")));
+    options.settings.push(("shutdown.handover_max", quoted("30s")));
     options
 }
 

@@ -100,24 +100,6 @@ async fn main() -> ExitCode {
     }
 }
 
-/// The features for which the programs under test have no command.
-fn unsupported_features() -> Vec<Feature> {
-    let is_missing = |command: &str, word: &str| {
-        let help = tests::binaries::cli().args([command, "--help"]).output().expect("the program starts");
-        !String::from_utf8_lossy(&help.stdout).contains(word)
-    };
-    let signs = [
-        (Feature::Siblings, "join", "--member"),
-        (Feature::Promotions, "tags", "copy"),
-        (Feature::InUse, "deployed", "report"),
-        (Feature::Dns, "init", "--external-dns"),
-        (Feature::Teams, "user", "disable"),
-        (Feature::Scans, "scan", "worker"),
-        (Feature::Uploads, "uploads", "copies"),
-    ];
-    signs.into_iter().filter(|(_, command, word)| is_missing(command, word)).map(|(feature, ..)| feature).collect()
-}
-
 fn accidents(seed: u64, arguments: &Arguments) -> Vec<Accident> {
     let all = Accident::value_variants();
     let is_requested = arguments.features.contains(&Feature::Accidents);
@@ -131,8 +113,7 @@ fn accidents(seed: u64, arguments: &Arguments) -> Vec<Accident> {
 
 async fn run_seed(seed: u64, arguments: &Arguments, totals: &mut Totals) {
     let started = Instant::now();
-    let swarm =
-        Swarm::draw(seed, &arguments.features, &unsupported_features()).with_accidents(accidents(seed, arguments));
+    let swarm = Swarm::draw(seed, &arguments.features).with_accidents(accidents(seed, arguments));
     println!("seed {seed}: {swarm}");
     let mut world = World::new(swarm, arguments.timeout, arguments.verbose).await;
     let result = run_steps(&mut world, seed, arguments.steps, totals).await;

@@ -82,8 +82,8 @@ pub(crate) struct Swarm {
 }
 
 impl Swarm {
-    /// `chosen` replaces the seed's own choice of features, unless it is empty. Earlier releases lack `unsupported`.
-    pub(crate) fn draw(seed: u64, chosen: &[Feature], unsupported: &[Feature]) -> Swarm {
+    /// `chosen` replaces the seed's own choice of features, unless it is empty.
+    pub(crate) fn draw(seed: u64, chosen: &[Feature]) -> Swarm {
         let mut random = Random::new(seed);
         let mut weights = BTreeMap::new();
         let rarity = 2 + random.below(2);
@@ -91,9 +91,7 @@ impl Swarm {
         if chosen.contains(&Feature::Limits) || chosen.is_empty() && seed.is_multiple_of(3) {
             weights.insert(Feature::Limits, 1);
         }
-        let is_on = |feature: Feature, is_default: bool| {
-            !unsupported.contains(&feature) && (chosen.contains(&feature) || chosen.is_empty() && is_default)
-        };
+        let is_on = |feature: Feature, is_default: bool| chosen.contains(&feature) || chosen.is_empty() && is_default;
         let by_seed = [
             (Feature::Promotions, seed % 7 < 4, 2),
             (Feature::Teams, seed % 11 < 5, 2),

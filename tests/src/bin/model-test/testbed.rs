@@ -27,7 +27,6 @@ use crate::swarm::{Feature, Swarm};
 const SPARE: Member = Member::plain("spare");
 /// The CLI's exit code for a temporary failure, after which a change may have taken effect.
 pub(crate) const TEMPORARY: i32 = 3;
-pub(crate) const USAGE_ERROR: i32 = 2;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 const BUCKET: &str = "blobs";
 
@@ -173,11 +172,6 @@ impl Testbed {
         let arguments = format!("{arguments} --config {}/node.toml", self.name(member));
         let output = self.execute(environment::node_command(), &arguments).await;
         self.record(member, &format!("longshore-node {arguments}"), output)
-    }
-
-    /// True if the help of a subcommand lists the flag. Earlier releases lack some.
-    pub(crate) async fn has_flag(&self, program: Command, subcommand: &str, flag: &str) -> bool {
-        self.execute(program, &format!("{subcommand} --help")).await.text.contains(flag)
     }
 
     /// Arguments are separated by spaces, and may be in single quotes.

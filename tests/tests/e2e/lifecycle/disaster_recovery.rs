@@ -136,7 +136,7 @@ async fn lose_metadata() -> (Drill, tests::receiver::Receiver) {
     let (cluster, _, receiver) = webhooks::start(2, options()).await;
     let mut drill = Drill::new(cluster).await;
     drill.run("owner", &format!("cluster-cli webhook create deploy {}/hook --kind tag-moved", receiver.url)).await;
-    drill.run("owner", &format!("cluster-cli dns set {DNS_NAME} && cluster-cli dns add-key")).await;
+    drill.run("owner", &format!("cluster-cli dns set {DNS_NAME} && cluster-cli dns create-key")).await;
     drill.follow("Take a backup").await;
     let backup = fs::metadata(drill.cluster.directory().join("longshore.backup")).expect("a backup");
     assert_eq!(backup.permissions().mode() & 0o777, 0o600);

@@ -39,7 +39,7 @@ fn cli(region: &Region, arguments: &[&str]) -> Output {
 /// Waits until `verify --deep` finds nothing missing under `prefix`.
 async fn await_verified(region: &Region, prefix: &str) {
     wait::until("verify to succeed", WAIT_TIMEOUT, || async {
-        let result = cli(region, &["verify", "--deep", "--repo", prefix]);
+        let result = cli(region, &["verify", "--deep", "--prefix", prefix]);
         if result.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&result.stdout).into_owned()) }
     })
     .await;

@@ -169,7 +169,7 @@ async fn mirror_sync_repairs_lost_blobs_at_the_target() {
     cluster.await_pushable(source).await;
     let image = push(&cluster, 1, 1, 12).await;
     let source = Operator(source.endpoint());
-    source.run(&format!("mirror push team http://{} --name team {LOOPBACK}", cluster.regions[0].http)).await;
+    source.run(&format!("mirror create team http://{} --name team {LOOPBACK}", cluster.regions[0].http)).await;
     source.run("mirror sync team --wait").await;
     lose_files(&mut cluster).await;
     source.run("mirror sync team --wait").await;

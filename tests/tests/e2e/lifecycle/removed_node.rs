@@ -6,6 +6,7 @@ use proto::admin::LeaveRequest;
 use test_support::ports::Ports;
 use tests::client::{Client, HttpRequest, HttpResponse};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::image::Image;
 use tests::operator::Operator;
 use tests::{scale, wait};
@@ -214,7 +215,7 @@ async fn leader_leaves_although_the_only_other_voter_is_cordoned() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn leave_waits_for_an_upload_that_began_before() {
-    let settings = |_: &Cluster, _| vec![("shutdown.lame_duck_ms", "100".to_owned())];
+    let settings = |_: &Cluster, _| vec![("shutdown.lame_duck", quoted("100ms"))];
     let cluster = crate::regions::geo_dns::start(Options::default(), settings).await;
     let tokyo = cluster.at(2);
     let layer = tests::content::Content::new(1, 8000);

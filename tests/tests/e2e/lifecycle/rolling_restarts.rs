@@ -7,6 +7,7 @@ use http::{Method, StatusCode};
 use tests::balancer::Balancer;
 use tests::client::{HttpRequest, Payload};
 use tests::cluster::{Cluster, Options};
+use tests::config::quoted;
 use tests::content::Content;
 use tests::image::Blob;
 use tests::registry::{Registry, RegistryError};
@@ -138,7 +139,7 @@ async fn upload_until(registry: Registry, client: u64, is_finished: &AtomicBool)
 #[ignore = "runs by area"]
 async fn rolling_restarts_behind_a_balancer_fail_no_upload() {
     let restarts = scale::scaled(3, 100);
-    let settings = vec![("shutdown.lame_duck_ms", "1500".to_owned())];
+    let settings = vec![("shutdown.lame_duck", quoted("1500ms"))];
     let mut cluster = Cluster::start(3, Options { settings, ..Options::default() }).await;
     let balancer =
         Balancer::listen_with_health_checks(cluster.regions.iter().map(|region| region.http.to_string()).collect())

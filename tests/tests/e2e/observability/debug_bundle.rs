@@ -18,7 +18,7 @@ fn options() -> Options {
 /// Creates a bundle, and returns its files by their path below the top directory.
 async fn bundle(cluster: &Cluster, operator: &Operator) -> BTreeMap<String, String> {
     let path = cluster.directory().join("bundle.tar.gz");
-    operator.run(&format!("debug bundle --output-file {}", path.display())).await;
+    operator.run(&format!("debug bundle --output {}", path.display())).await;
     let file = fs::File::open(path).expect("the bundle exists");
     assert_eq!(file.metadata().expect("it is readable").permissions().mode() & 0o777, 0o600);
     let (mut archive, mut files) = (tar::Archive::new(flate2::read::GzDecoder::new(file)), BTreeMap::new());
@@ -39,10 +39,10 @@ async fn bundle_contains_no_secret() {
     let operator = Operator(cluster.regions[0].endpoint());
     let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = receiver.local_addr().unwrap();
-    operator.run(&format!("webhook allow --plain --network 127.0.0.1 --port {}", address.port())).await;
+    operator.run(&format!("webhook allow --http --network 127.0.0.1 --port {}", address.port())).await;
     let header = cluster.directory().join("header");
     fs::write(&header, "Authorization: header-secret\n").unwrap();
-    let webhook = format!("webhook add ci http://{address}/path-secret?query-secret --header @{}", header.display());
+    let webhook = format!("webhook create ci http://{address}/path-secret?query-secret --header @{}", header.display());
     let mut secrets = [seal, "path-secret", "query-secret", "header-secret"].map(str::to_owned).to_vec();
     let keys = fs::read_to_string(cluster.regions[0].data().join("keys")).unwrap();
     secrets.extend(keys.split_whitespace().filter(|word| word.len() > 40).map(str::to_owned));

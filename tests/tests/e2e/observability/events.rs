@@ -43,7 +43,7 @@ async fn read_until(stream: &mut StreamingResponse, needle: &str) -> String {
 /// `events --follow` prints past events and then new ones.
 async fn check_follow(operator: &Operator, put_v5: impl Future<Output = ()>) {
     let mut cli = tokio::process::Command::from(binaries::cli());
-    cli.args("events --follow --from 1 --kind tag-moved --prefix team --json --endpoint".split(' ')).arg(&operator.0);
+    cli.args("events --follow --since 1 --kind tag-moved --prefix team --json --endpoint".split(' ')).arg(&operator.0);
     let mut cli = cli.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("the process runs");
     let mut lines = BufReader::new(cli.stdout.take().expect("a pipe")).lines();
     let mut expect_tag = async |tag: &str| {
@@ -181,7 +181,7 @@ async fn region_ready_is_accurate_after_partition_snapshot_and_wipe() {
         ready.lock().expect("not poisoned").insert(number);
         Reaction::Respond(200)
     });
-    operator.run(&format!("webhook add deploy {}/ --region tokyo --kind region-ready", receiver.url)).await;
+    operator.run(&format!("webhook create deploy {}/ --region tokyo --kind region-ready", receiver.url)).await;
     let all_ready = async |expected: usize| {
         let poll = || async {
             let ready_count = ready.lock().expect("not poisoned").len();

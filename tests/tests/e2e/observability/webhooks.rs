@@ -27,7 +27,7 @@ pub(crate) async fn start(regions: usize, mut options: Options) -> (Cluster, Ope
     ]);
     let (cluster, receiver) = (Cluster::start(regions, options).await, Receiver::plain([127, 0, 0, 1].into()).await);
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run(&format!("webhook allow --plain --network 127.0.0.1 --port {}", receiver.port)).await;
+    operator.run(&format!("webhook allow --http --network 127.0.0.1 --port {}", receiver.port)).await;
     (cluster, operator, receiver)
 }
 
@@ -56,8 +56,8 @@ async fn events_are_delivered_despite_crashes_and_receiver_faults() {
     receiver.fail_randomly(seed);
     // About one event in six million fails often enough in a row to be dead-lettered.
     let flags = "--kind tag-moved --timeout 200ms --backoff 100ms";
-    operator.run(&format!("webhook add all {}/all {flags}", receiver.url)).await;
-    operator.run(&format!("webhook add bound {}/bound {flags} --region tokyo", receiver.url)).await;
+    operator.run(&format!("webhook create all {}/all {flags}", receiver.url)).await;
+    operator.run(&format!("webhook create bound {}/bound {flags} --region tokyo", receiver.url)).await;
     let (registry, done) = (&cluster.round_robin(), &AtomicU64::new(0));
     let write = |writer| async move {
         // All writers together push 100 times per second.
@@ -178,11 +178,11 @@ async fn formats_are_signed_and_secrets_are_encrypted() {
     let receiver = Receiver::encrypted(&file).await;
     operator.run(&format!("webhook allow --port {}", receiver.port)).await;
     let add = |name, flags| {
-        format!("webhook add {name} {}/{name}?a-url-secret --ca-file {} {flags}", receiver.url, file.display())
+        format!("webhook create {name} {}/{name}?a-url-secret --ca-file {} {flags}", receiver.url, file.display())
     };
     let first = secret(&operator, &add("plain", "--prefix team")).await;
     for (name, flags) in [
-        ("binary", "--format cloudevents-binary --tag v* --kind tag-moved,manifest-pushed"),
+        ("binary", "--format cloudevents-binary --tags v* --kind tag-moved,manifest-pushed"),
         ("batch", "--format cloudevents-batch --prefix team"),
         ("none", "--prefix tea"),
         ("gitlab", "--preset gitlab --header Authorization:a-header-secret"),
@@ -241,7 +241,7 @@ async fn formats_are_signed_and_secrets_are_encrypted() {
 async fn failed_events_are_dead_lettered_and_can_be_redelivered() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     operator.run("events --record tag-moved").await;
-    operator.run(&format!("webhook add ci {}/ci --kind tag-moved --threshold 2 --backoff 20ms", receiver.url)).await;
+    operator.run(&format!("webhook create ci {}/ci --kind tag-moved --threshold 2 --backoff 20ms", receiver.url)).await;
     let await_tags = async |expected: &str| {
         let poll = || async {
             let tags = field(&receiver.events("/ci"), "tag").join(" ");
@@ -265,7 +265,7 @@ async fn failed_events_are_dead_lettered_and_can_be_redelivered() {
     operator.run(&format!("webhook redeliver ci {}", field(&received, "id")[0])).await;
     await_tags("a b poison a").await;
     operator.try_run("webhook redeliver ci 1/1").await.expect_err("there is no such event");
-    operator.run(&format!("webhook replay ci --from {}", received[1]["revision"])).await;
+    operator.run(&format!("webhook replay ci --since {}", received[1]["revision"])).await;
     await_tags("a b poison a b").await;
 
     receiver.set_behaviour(|_| Reaction::Respond(410));
@@ -304,7 +304,7 @@ async fn failed_events_are_dead_lettered_and_can_be_redelivered() {
 #[ignore = "runs by area"]
 async fn pause_replace_discard_and_retry_after_503() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
-    let add = |path| format!("webhook add ci {}/{path} --kind tag-moved --threshold 2 --backoff 10ms", receiver.url);
+    let add = |path| format!("webhook create ci {}/{path} --kind tag-moved --threshold 2 --backoff 10ms", receiver.url);
     let await_tags = async |expected: &str, parked: usize| {
         let poll = || async {
             operator.check_delivered().await?;
@@ -357,7 +357,7 @@ async fn forbidden_addresses_are_never_contacted() {
     let port = receiver.port;
     // This host name is allowed when the webhook is added, but forbidden at delivery time.
     operator.run("webhook allow --network ::1").await;
-    operator.run(&format!("webhook add turned http://localhost:{port}/turned")).await;
+    operator.run(&format!("webhook create turned http://localhost:{port}/turned")).await;
     operator.run("webhook forbid --network 127.0.0.1 --network ::1").await;
     operator.run("webhook allow --network 0.0.0.0/0 --network ::/0").await;
     // Allow one address, which some URLs below use to disguise a forbidden one.
@@ -367,7 +367,7 @@ async fn forbidden_addresses_are_never_contacted() {
                  0 0.0.0.0 [::] [::1] [::ffff:127.0.0.1] [::ffff:7f00:1] [0:0:0:0:0:ffff:7f00:1] localhost \
                  LOCALHOST 127.0.0.2@127.0.0.1 a:b@localhost 127.0.0.1#@127.0.0.2 127.0.0.1\\@127.0.0.2";
     for url in hosts.split(' ').flat_map(|host| ["http", "https"].map(|scheme| format!("{scheme}://{host}:{port}/"))) {
-        let refused = operator.try_run(&format!("webhook add evil {url}")).await.expect_err(&url);
+        let refused = operator.try_run(&format!("webhook create evil {url}")).await.expect_err(&url);
         assert!(refused.contains("error: ") && refused.contains("webhook"), "{url}: {refused}");
     }
     push_tag(&cluster, "a").await;
@@ -391,7 +391,7 @@ async fn forbidden_addresses_are_never_contacted() {
     // On loopback only the port identifies a node, and the node lists its DNS addresses with port 0.
     operator.run("webhook allow --port 0").await;
     for url in [&format!("http://{peer}/"), "https://127.0.0.7:0/"] {
-        let refused = operator.try_run(&format!("webhook add evil {url}")).await.expect_err("a node");
+        let refused = operator.try_run(&format!("webhook create evil {url}")).await.expect_err("a node");
         assert!(refused.contains("a node of this cluster"), "{refused}");
     }
     cluster.finish().await;
@@ -405,7 +405,7 @@ async fn webhook_goes_through_the_proxy_only_to_allowed_addresses() {
     cluster.kill(0);
     cluster.regions[0].start_with(&[("HTTP_PROXY", &proxy.url)]);
     cluster.await_ready().await;
-    operator.run(&format!("webhook add hook {}/hook --kind tag-moved", receiver.url)).await;
+    operator.run(&format!("webhook create hook {}/hook --kind tag-moved", receiver.url)).await;
     operator.run("webhook ping hook").await;
     operator.run("webhook forbid --network 127.0.0.1").await;
     let refused = operator.try_run("webhook ping hook").await.expect_err("the address is forbidden");

@@ -189,7 +189,7 @@ async fn missing_files_are_a_loss_unless_a_cache_can_fetch_them_again() {
     let paris = owner(&cluster);
     let cached = Image::new(1, &[2_000]);
     let pushed = Image::new(100, &Vec::from_iter(3_000..3_010));
-    paris.run(&format!("upstream add hub --url {} {}", source.url(), source.allow_flags())).await;
+    paris.run(&format!("upstream create hub --url {} {}", source.url(), source.allow_flags())).await;
     source.push_image("app", "v1", &cached).await;
     paris.run("upstream warm hub/app:v1").await;
     cluster.at(0).push_image("team/app", "v1", &pushed).await.unwrap();

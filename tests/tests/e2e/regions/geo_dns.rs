@@ -100,7 +100,7 @@ async fn await_excluded(cluster: &Cluster, regions: &[usize], client: IpAddr, ex
 #[ignore = "runs by area"]
 async fn clients_resolve_to_nearest_healthy_region() {
     let shutdown_settings =
-        |_: &Cluster, index| Vec::from_iter((index == 1).then(|| ("shutdown.resolvers_ms_max", "600000".to_owned())));
+        |_: &Cluster, index| Vec::from_iter((index == 1).then(|| ("shutdown.resolvers_max", quoted("600s"))));
     let mut cluster = start(Options::default(), shutdown_settings).await;
     let client = IpAddr::from([10, 81, 3, 4]);
     cli(&cluster, 0, &["dns", "set", NAME, "--ttl", "5s"]);
@@ -121,7 +121,7 @@ async fn clients_resolve_to_nearest_healthy_region() {
     let servers = |tcp: DnsResponse| tcp.records;
     let over_tcp = query_tcp(server(&cluster, 1), NAME, RecordType::Ns).await.map(servers).expect("a response");
     assert_eq!(over_tcp.len(), 3, "{over_tcp:?}");
-    cli(&cluster, 2, &["dns", "text", "_acme-challenge", "token"]);
+    cli(&cluster, 2, &["dns", "txt", "_acme-challenge", "token"]);
     let text = format!("_acme-challenge.{NAME}");
     for region in 0..3 {
         wait::until("every region to serve the TXT record", WAIT_TIMEOUT, || async {
@@ -150,7 +150,7 @@ async fn clients_resolve_to_nearest_healthy_region() {
     await_resolves_to(&cluster, &[0, 1, 2], client, 1).await;
     cluster.kill(1);
     await_excluded(&cluster, &[0, 2], client, 1).await;
-    let explanation = json(&cluster, &["dns", "why", "10.81.3.4", "--json"]);
+    let explanation = json(&cluster, &["dns", "explain", "10.81.3.4", "--json"]);
     assert_eq!(
         (&explanation["rule"], &explanation["network"]),
         (&"mapping".into(), &"10.81.3.0/24".into()),
@@ -259,7 +259,7 @@ async fn clients_resolve_by_country() {
     write("10.1.0.0/16,KR\n10.2.0.0/16,MX\n");
     let coordinates = ["48.86,2.35", "39.04,-77.49", "35.68,139.69"];
     let settings = |_: &Cluster, index: usize| {
-        vec![("dns.countries", quoted(table.display())), ("region.place", quoted(coordinates[index]))]
+        vec![("dns.countries", quoted(table.display())), ("region.location", quoted(coordinates[index]))]
     };
     let refused = "country_table_reload_failed";
     let cluster = start(Options { allowed: vec![refused], ..Options::default() }, settings).await;
@@ -295,7 +295,7 @@ async fn regions_share_client_round_trip_times() {
         for client in &clients {
             client.send(HttpRequest::new(http::Method::GET, "/v2/")).await.expect("a response");
         }
-        let explanation = json(&cluster, &["dns", "why", "127.0.0.9", "--json"]);
+        let explanation = json(&cluster, &["dns", "explain", "127.0.0.9", "--json"]);
         let routes = explanation["ways"].as_array().expect("a list").iter();
         let mut measured: Vec<_> = routes
             .filter(|route| route["round_trip_ms"].is_u64())
@@ -326,7 +326,7 @@ async fn region_signs_after_missing_key_rotation() {
     let mut cluster = start(Options::default(), |_, _| Vec::new()).await;
     let show = |cluster: &Cluster| json(cluster, &["dns", "show", "--json"]);
     cli(&cluster, 0, &["dns", "set", NAME]);
-    cli(&cluster, 0, &["dns", "add-key"]);
+    cli(&cluster, 0, &["dns", "create-key"]);
     let (old, ds) = (show(&cluster)["keys"][0]["tag"].to_string(), cli(&cluster, 0, &["dns", "ds"]));
     assert!(ds.starts_with(&format!("{NAME}. 3600 IN DS {old} 13 2 ")), "{ds}");
     await_signed(&cluster, &[&old]).await;
@@ -340,7 +340,7 @@ async fn region_signs_after_missing_key_rotation() {
     })
     .await;
     assert_eq!(cli(&cluster, 0, &["dns", "ds"]), ds);
-    cli(&cluster, 0, &["dns", "add-key"]);
+    cli(&cluster, 0, &["dns", "create-key"]);
     let new = show(&cluster)["keys"][1]["tag"].to_string();
     cluster.restart(2);
     await_signed(&cluster, &[&old, &new]).await;
@@ -373,7 +373,7 @@ async fn check_reports_problems_and_export_lists_healthy_regions() {
     await_check(0, &[&format!("tokyo at {} over TCP: ok", server(&cluster, 2))]).await;
     cluster.partition(2);
     cluster.await_pushable(&cluster.regions[0]).await;
-    cli(&cluster, 0, &["dns", "add-key"]);
+    cli(&cluster, 0, &["dns", "create-key"]);
     cli(&cluster, 0, &["dns", "map", "paris", "10.81.0.0/16"]);
     let problems = ["no DS record", "SOA serial is", "no signature from", "routes 10.81.0.0"];
     await_check(1, &problems).await;

@@ -160,14 +160,14 @@ async fn jobs_run_and_fail_over_inside_the_placement() {
 
     operator.run(&format!("import start old --from {url} --include eu {LOOPBACK} --wait")).await;
     assert_ne!(region("import status old").await, "tokyo");
-    operator.run(&format!("mirror push eu {url}/copy {LOOPBACK} --wait")).await;
+    operator.run(&format!("mirror create eu {url}/copy {LOOPBACK} --wait")).await;
     assert_ne!(region("mirror status eu").await, "tokyo");
-    operator.run(&format!("export eu --to {}/export", cluster.directory().display())).await;
+    operator.run(&format!("export eu --output {}/export", cluster.directory().display())).await;
     assert!(!is_in_tokyo(&cluster, &image));
 
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     operator.run("policy set eu --residency strict").await;
-    operator.run("mirror push eu --replace --via tokyo").await;
+    operator.run("mirror create eu --replace --via tokyo").await;
     await_output(&operator, "mirror status eu --json", |text| text.contains("paris") || text.contains("virginia"))
         .await;
     let owner = usize::from(region("mirror status eu").await == "virginia");

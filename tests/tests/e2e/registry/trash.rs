@@ -225,7 +225,7 @@ async fn verify_covers_the_layers_in_the_trash() {
     let deleted = push(&client, "team/app-b", Some("v1"), 13).await;
     cli.run("repo delete team/app-b --yes").await;
     for (prefix, blobs) in [("team", 26), ("team/app", 24), ("team/app-b", 2)] {
-        assert_eq!(cli.json(&format!("verify --deep --repo {prefix}")).await.unwrap()[0]["blobs"], blobs, "{prefix}");
+        assert_eq!(cli.json(&format!("verify --deep --prefix {prefix}")).await.unwrap()[0]["blobs"], blobs, "{prefix}");
     }
     let layer = deleted.blobs[1].digest().to_string();
     std::fs::remove_file(&cluster.regions[0].files(&layer[layer.len() - 40..])[0]).unwrap();

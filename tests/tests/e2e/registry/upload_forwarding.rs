@@ -27,6 +27,8 @@ enum Step {
 
 const OWNER: usize = 0;
 const OTHER: usize = 1;
+/// Exceeds the flow-control window of a whole connection, which is at most 64 MiB.
+const WAITING_BODY_BYTES: u64 = 72 << 20;
 
 impl Step {
     fn request(self, location: &str, content: &Content) -> HttpRequest {
@@ -90,7 +92,7 @@ async fn retry_step(other: &Registry, step: Step, location: &str, content: &Cont
 async fn overtake_waiters(cluster: &Cluster, busy: &str, seed: u64) -> Result<(), String> {
     let (owner, other) = (cluster.at(OWNER), cluster.at(OTHER));
     let mut waiters = JoinSet::new();
-    let body = Content::new(seed, 16 << 20);
+    let body = Content::new(seed, WAITING_BODY_BYTES);
     for _ in 0..4 {
         let client = Client::new(cluster.regions[OTHER].http.to_string());
         let request = HttpRequest::new(Method::PATCH, busy).payload(Payload::Generated(body.clone()));

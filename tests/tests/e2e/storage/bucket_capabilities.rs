@@ -6,6 +6,7 @@ use tests::bucket::proxy::{Fault, HoldRule, Proxy, S3Operation};
 use tests::bucket::{MinioServer, unreliable};
 use tests::client::Payload;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::content::Content;
 use tests::image::{Blob, Image};
 use tests::{logs, scale, wait};
@@ -84,7 +85,7 @@ async fn closing_put_continues_after_the_response_deadline() {
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };
     let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), server.address(), 0).expect("a loopback port is free");
     let mut settings = server.settings_via(proxy.address(), "only", "slow");
-    settings.push(("writes.response_ms_max", "5000".to_owned()));
+    settings.push(("writes.response_max", quoted("5s")));
     let cluster =
         Cluster::start(1, Options { settings, allowed: ALLOWED_LOG_CODES.to_vec(), ..Options::default() }).await;
     let (registry, content) = (cluster.at(0), Content::new(1, LAYER_SIZES[2]));

@@ -227,7 +227,7 @@ async fn start_on_small_disk() -> Option<(Cluster, Disk)> {
 async fn cache_makes_room_for_pushes() {
     let Some((mut cluster, disk)) = start_on_small_disk().await else { return };
     let source = SourceRegistry::start().await;
-    let add = format!("upstream add hub --url {} {}", source.url(), source.allow_flags());
+    let add = format!("upstream create hub --url {} {}", source.url(), source.allow_flags());
     crate::access::roles::owner(&cluster).run(add.trim()).await;
     let registry = cluster.at(0);
     for (tag, image) in [("v1", Image::new(1, &[16 * PIECE_BYTES])), ("v2", Image::new(2, &[100]))] {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tests::source_registry::Match;
-use tests::{binaries, environment};
 
 use super::nodes::{attempt_briefly, boot, inject, must_succeed, rejoin, reset, resume};
 use crate::checks::check_tags;
@@ -48,7 +47,7 @@ pub(super) async fn export(world: &mut World) -> Step {
     require(world.model.metadata.tags.values().all(|tagged| world.model.must_be_pullable(&tagged.artifact)))?;
     let path = format!("exports/step-{}", world.model.step);
     let since = world.exports.first().map(|full| format!("--since {}", full.path)).unwrap_or_default();
-    let command = format!("export / --to {path} {since}");
+    let command = format!("export / --output {path} {since}");
     if may_fail {
         if !attempt_briefly(world, &command).await {
             return Ok(());
@@ -113,7 +112,6 @@ pub(super) async fn lose_everything(world: &mut World) -> Step {
     let backup = world.backups.last().cloned().ok_or(Stop::NotApplicable)?;
     // Under strict residency, each placement needs an export and an import of its own.
     require(backup.step > world.model.restored && !backup.metadata.policies.names("residency"))?;
-    require(world.testbed.has_flag(binaries::cli(), "import start", "--restore").await)?;
     let member = world.pick(backup.running.clone())?;
     let everyone = Vec::from_iter(0..world.nodes.len());
     let is_export_newer = newest.step > backup.step;
@@ -150,7 +148,7 @@ pub(super) async fn recover(world: &mut World) -> Step {
 }
 
 pub(super) async fn confirm(world: &mut World) -> Step {
-    require(world.model.has_had_loss && world.testbed.has_flag(binaries::cli(), "recover", "--confirm").await)?;
+    require(world.model.has_had_loss)?;
     world.model.unconfirmed.clear();
     world.attempt("recover --confirm").await;
     Ok(())
@@ -159,7 +157,6 @@ pub(super) async fn confirm(world: &mut World) -> Step {
 /// Runs a copy of the cluster on the spare machine. The real nodes are frozen, so any request is the copy's.
 pub(super) async fn drill(world: &mut World) -> Step {
     let backup = world.pick(world.backups.clone())?;
-    require(world.testbed.has_flag(environment::node_command(), "restore", "--drill").await)?;
     let restored = world.pick(backup.running)?;
     let region = backup.regions[restored];
     let name = world.name(restored);

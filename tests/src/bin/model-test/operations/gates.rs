@@ -24,9 +24,9 @@ pub(super) async fn sign_upstream(world: &mut World) -> Step {
     let key = SigningKey::generate();
     let file = world.testbed.cluster.directory().join("signer.pub");
     std::fs::write(file, key.public_pem()).expect("the test directory is writable");
-    let add = format!("upstream add {name} --negative-ttl 0s --url {} {}", upstream.url(), upstream.allow_flags());
+    let add = format!("upstream create {name} --negative-ttl 0s --url {} {}", upstream.url(), upstream.allow_flags());
     run(world, &add).await?;
-    run(world, &format!("signer add {name} --key signer.pub")).await?;
+    run(world, &format!("signer create {name} --key-file signer.pub")).await?;
     run(world, &format!("gate set {name} --signed-by {name} --pulls")).await?;
 
     let check = async |world: &World| compare(world, member, &repository, &index, (403, EXIT_REFUSED)).await;

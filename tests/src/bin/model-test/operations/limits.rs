@@ -1,11 +1,8 @@
 //! Rate limits. They are too generous to slow down the test, so nothing else may change.
 
-use tests::binaries;
-
-use crate::world::{Rule, Step, World, require};
+use crate::world::{Rule, Step, World};
 
 pub(super) async fn set(world: &mut World) -> Step {
-    require(world.testbed.has_flag(binaries::cli(), "limit set", "--requests").await)?;
     let subject = world.pick(["*", "anonymous", "@ci"])?;
     let burst = world.pick([10_000_u64, 20_000, 30_000])?;
     let others = world.pick(["", "--observe", "--bandwidth 1GB/s", "--manifest-pushes 10000/s --bandwidth 10GB/s"])?;

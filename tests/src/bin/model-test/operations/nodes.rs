@@ -187,7 +187,7 @@ async fn cancel_leave(world: &World, entry: usize, region: &str, scope: &Scope) 
         if found["state"] == "leaving" || nodes.iter().any(|node| node["state"] == "leaving") {
             return Err(format!("{} neither leaves nor stays", scope.arguments));
         }
-        // Earlier releases do not name members.
+        // Without siblings, a region that is listed still has its only member.
         let is_removed =
             |member: &usize| world.swarm.has(Feature::Siblings) && !member_names(found).contains(&world.name(*member));
         Ok(Vec::from_iter(scope.members.iter().copied().filter(is_removed)))

@@ -2,11 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tests::binaries;
-
 use crate::checks::check_tags;
 use crate::policies::{Policies, prefixes};
-use crate::testbed::USAGE_ERROR;
 use crate::world::{Rule, Step, World, require};
 
 pub(super) async fn set_trash(world: &mut World) -> Step {
@@ -40,7 +37,6 @@ pub(super) async fn set_placement(world: &mut World) -> Step {
 }
 
 pub(super) async fn set_residency(world: &mut World) -> Step {
-    require(world.testbed.has_flag(binaries::cli(), "policy set", "--residency").await)?;
     if world.one_in(4) {
         return set(world, &[("residency", "off")]).await;
     }
@@ -111,26 +107,9 @@ pub(super) async fn change(world: &mut World, command: &str, update: impl FnOnce
 /// The tags that a dry run of the command says would be deleted now, as `REPOSITORY:TAG`.
 pub(super) async fn preview(world: &World, command: &str) -> Step<BTreeSet<String>> {
     let output = world.command(&format!("{command} --dry-run --json")).await?;
-    if output.code == USAGE_ERROR {
-        return Ok(parse_text_preview(&world.command(&format!("{command} --dry-run")).await?.stdout));
-    }
     let document = output.json();
     let due = document["deletions"].as_array().into_iter().flatten().filter(|item| item["due"] == true);
     Ok(due.filter_map(|item| Some(format!("{}:{}", item["repository"].as_str()?, item["tag"].as_str()?))).collect())
-}
-
-/// Releases before format level 14 print only text, with the tags below their repository.
-fn parse_text_preview(text: &str) -> BTreeSet<String> {
-    let mut repository = "";
-    let mut tags = BTreeSet::new();
-    for line in text.lines() {
-        match Vec::from_iter(line.split_whitespace())[..] {
-            [name] => repository = name,
-            [tag, _, "pushed", ..] => tags.extend([format!("{repository}:{tag}")]),
-            _ => {}
-        }
-    }
-    tags
 }
 
 pub(super) async fn compare_preview(world: &mut World, preview: &BTreeSet<String>) -> Step {

@@ -83,7 +83,7 @@ fn mark_resumed(world: &mut World, kind: JobKind) {
 }
 
 pub(super) async fn add_upstream(world: &mut World) -> Step {
-    let command = format!("upstream add vendor --url {}/vendor", world.testbed.remote.url());
+    let command = format!("upstream create vendor --url {}/vendor", world.testbed.remote.url());
     add_job(world, JobKind::Upstream, &command, "--size 200KB").await
 }
 
@@ -218,8 +218,8 @@ pub(super) async fn end_import(world: &mut World) -> Step {
 
 pub(super) async fn add_mirror(world: &mut World) -> Step {
     let prefix = world.pick(["/", "/", "team"])?;
-    let command = format!("mirror push {prefix} {} --name copy", world.testbed.remote.url());
-    add_job(world, JobKind::Mirror, &command, "--deletes").await
+    let command = format!("mirror create {prefix} {} --name copy", world.testbed.remote.url());
+    add_job(world, JobKind::Mirror, &command, "--prune").await
 }
 
 pub(super) async fn control_mirror(world: &mut World) -> Step {

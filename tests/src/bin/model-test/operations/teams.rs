@@ -42,7 +42,6 @@ pub(super) async fn set_policy(world: &mut World) -> Step {
 
 /// Moves a namespace to the trash, and then purges it. The checks after the step show that other images are intact.
 pub(super) async fn remove_namespace(world: &mut World) -> Step {
-    require(world.testbed.has_flag(tests::binaries::cli(), "namespace remove", "--purge").await)?;
     let (image, _) = super::images::pick_tag(world)?;
     let namespace = world.pick(Vec::from_iter(prefixes(image.repository).filter(|prefix| !prefix.is_empty())))?;
     // The model does not know the prefix of the mirror, and the import may add the repository again.

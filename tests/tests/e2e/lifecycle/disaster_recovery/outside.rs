@@ -22,9 +22,9 @@ async fn connect(drill: &mut Drill, other: &SourceRegistry) -> Vec<String> {
     }
     let connection = format!("{} {} --username ci --password-file secret", other.url(), other.allow_flags());
     let commands = [
-        "mirror push team --deletes",
+        "mirror create team --prune",
         "import start vendor --include 'vendor/*' --prune --every 1s --from",
-        "upstream add hub --url",
+        "upstream create hub --url",
     ];
     let commands = commands.map(|command| format!("cluster-cli {command} {connection}"));
     for command in &commands {
@@ -41,14 +41,12 @@ async fn publish(drill: &mut Drill, tag: &str, image: &Image) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
-async fn restore_of_a_level_13_backup_pauses_jobs_and_names_their_lost_secrets() {
-    let mut options = options();
-    options.settings.push(("raft.format_level_max", "13".to_owned()));
-    let mut drill = Drill::new(Cluster::start(1, options).await).await;
+async fn restore_without_keys_pauses_jobs_and_names_their_lost_secrets() {
+    let mut drill = Drill::new(Cluster::start(1, options()).await).await;
     let other = SourceRegistry::start().await;
     let mut commands = connect(&mut drill, &other).await;
     let (issuer, ca) = Issuer::start(drill.cluster.directory()).await;
-    let sso = "cluster-cli sso add corp --client-id longshore --client-secret-file secret --require-claim groups=staff";
+    let sso = "cluster-cli sso create corp --client-id longshore --client-secret-file secret --claim groups=staff";
     commands.push(format!("{sso} --issuer {} --ca-file {}", issuer.url, ca.display()));
     drill.run("owner", &commands[3]).await;
     let [old, new] = [1, 2].map(|seed| Image::new(seed, &[100]));
@@ -61,7 +59,6 @@ async fn restore_of_a_level_13_backup_pauses_jobs_and_names_their_lost_secrets()
     drill.cluster.destroy(0);
     other.delete_tag("vendor/app", "v2").await;
 
-    drill.cluster.configure(0, &[("raft.format_level_max", "14".to_owned())]);
     let restore = drill.run("paris", RESTORE).await;
     drill.start(0).await;
     drill.cluster.await_pushable(&drill.cluster.regions[0]).await;

@@ -36,7 +36,7 @@ impl Site {
         site.cli("policy set us --placement virginia").await;
         site.cli("robot create ci").await;
         site.hub.push_index("base", "v1", &[&image(20), &image(21)]).await;
-        site.cli(&format!("upstream add hub --url {} {}", site.hub.url(), site.hub.allow_flags())).await;
+        site.cli(&format!("upstream create hub --url {} {}", site.hub.url(), site.hub.allow_flags())).await;
         site.drill.cluster.at(0).manifest("hub/base", "v1").await.expect("the cache fetches the index");
         site.pull("hub/base", &image(20).manifest.digest, 20).await;
         for (repository, tag, seed) in
@@ -164,7 +164,7 @@ async fn older_export_does_not_undo_a_newer_one() {
     let mut site = Site::start().await;
     site.drill.follow("Take a backup").await;
     site.push("team/leak", "again", 3).await;
-    site.attempt("export / --to /backup/older").await.expect("an export");
+    site.attempt("export / --output /backup/older").await.expect("an export");
     site.move_tags().await;
     site.purge_leak().await;
     site.export("--since").await;
@@ -195,10 +195,10 @@ async fn retention_keeps_the_newest_tags_after_a_restore() {
     site.drill.follow("Take a backup").await;
     site.push("ci/app", "second", 32).await;
     site.push("ci/app", "third", 33).await;
-    site.attempt("export / --to /backup/sunday --since /backup/full").await.expect("an export");
+    site.attempt("export / --output /backup/sunday --since /backup/full").await.expect("an export");
     site.push("ci/app", "fourth", 34).await;
     site.push("ci/app", "repeated", 30).await;
-    site.attempt("export / --to /backup/monday --since /backup/sunday").await.expect("an export");
+    site.attempt("export / --output /backup/monday --since /backup/sunday").await.expect("an export");
     site.restore_metadata().await;
     site.push("ci/app", "afterwards", 35).await;
     let import = "import start restore --restore --from /backup/monday --base /backup/full --wait";

@@ -71,7 +71,7 @@ async fn check_leave(cluster: &mut Cluster, virginia: &Operator) {
     assert_eq!(member_names(cluster, VIRGINIA).await, remaining);
     assert_eq!(regions_left().await, 0);
 
-    // An older CLI sends this request, and would report success after the first member.
+    // The sender of a request that names only the region would report success after the first member.
     let mut admin = cluster.regions[VIRGINIA].admin().await.expect("the node runs");
     let error = admin.leave("paris").await.expect_err("paris has two members");
     assert!(error.starts_with("FailedPrecondition"), "{error}");

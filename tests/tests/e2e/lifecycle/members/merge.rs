@@ -48,7 +48,7 @@ async fn three_regions_become_one_without_a_restart() {
 /// Each setting prevents the merge until it is undone. The refusal names it.
 async fn check_obstacles(paris: &Operator) {
     let source = SourceRegistry::start().await;
-    let upstream = format!("upstream add hub --replace --url {} {} --via", source.url(), source.allow_flags());
+    let upstream = format!("upstream create hub --replace --url {} {} --via", source.url(), source.allow_flags());
     let [via_source, via_target] = ["virginia", "paris"].map(|region| format!("{upstream} {region}"));
     for (set, undo, named) in [
         ("policy set safe --durability 3", "policy set safe --durability majority", "durability 3"),

@@ -53,8 +53,8 @@ async fn sibling_continues_the_work_of_a_killed_member() {
         crate::observability::webhooks::start(3, Options { layout, allowed, ..Options::default() }).await;
     let consumers = Consumers { receiver, target: SourceRegistry::start().await };
     let Consumers { receiver, target } = &consumers;
-    paris.run(&format!("webhook add deploy {}/ready --region virginia --kind region-ready", receiver.url)).await;
-    paris.run(&format!("mirror push team {} {} --via virginia", target.url(), target.allow_flags())).await;
+    paris.run(&format!("webhook create deploy {}/ready --region virginia --kind region-ready", receiver.url)).await;
+    paris.run(&format!("mirror create team {} {} --via virginia", target.url(), target.allow_flags())).await;
     consumers.await_new_tag(&cluster, 1).await;
 
     // A held manifest keeps the import from ending before the kill.

@@ -62,7 +62,7 @@ async fn cache_serves_a_fast_a_slow_and_a_late_client() {
     let layer = Content::new(1, LAYER_BYTES);
     let source = SourceRegistry::in_memory().await;
     source.push_blob("app", &Blob::Generated(layer.clone())).await;
-    fixture.run(&format!("upstream add hub --url {} {} --timeout 10s", source.url(), source.allow_flags())).await;
+    fixture.run(&format!("upstream create hub --url {} {} --timeout 10s", source.url(), source.allow_flags())).await;
     let gate = source.hold_once(Match::blobs().get(), SMALL_DISK_BYTES as usize);
     let registry = fixture.cluster.at(0);
     let open = async || {

@@ -36,7 +36,9 @@ impl ColdCache {
         let layer = Content::new(1, held_at + MIB);
         let source = SourceRegistry::in_memory().await;
         source.push_blob("app", &Blob::Generated(layer.clone())).await;
-        fixture.run(&format!("upstream add hub --url {} {} --timeout 10s", source.url(), source.allow_flags())).await;
+        fixture
+            .run(&format!("upstream create hub --url {} {} --timeout 10s", source.url(), source.allow_flags()))
+            .await;
         let gate = source.hold_once(Match::blobs().get(), held_at as usize);
         let cache = ColdCache { registry: fixture.cluster.at(0), fixture, source, layer, gate };
         // A client that kept reading could fall behind, and would then use up the second download.

@@ -25,7 +25,7 @@ async fn create_site(world: &mut World, centre: usize, flags: &str) -> Step {
     let machines = &world.testbed.cluster.regions;
     let init = format!("init --open --region site --node {}", machines[site].peer);
     let source = format!("--from http://{} --allow-http --allow-network 127.0.0.1", machines[centre].http);
-    let selection = format!("--include {} --tag step{}-*", repository(world), world.model.step);
+    let selection = format!("--include {} --tags step{}-*", repository(world), world.model.step);
     for command in [init, format!("import start central {source} {selection} {flags} --wait")] {
         let output = world.testbed.cli(site, &command).await;
         must_succeed(world, output)?;
