@@ -79,6 +79,8 @@ pub struct Options {
     pub allowed: Vec<&'static str>,
     /// Another `longshore-node` to create the cluster with. Restarts use this build.
     pub first_binary: Option<PathBuf>,
+    /// The nodes count their allocations, for [`crate::heap::usage`].
+    pub counts_heap: bool,
 }
 
 impl Default for Options {
@@ -96,19 +98,29 @@ impl Default for Options {
             last_region_settings: Vec::new(),
             allowed: Vec::new(),
             first_binary: None,
+            counts_heap: false,
         }
     }
 }
 
 impl Options {
-    /// For a test that waits for nodes to detect a failure.
+    /// Only for a test that waits for nodes to detect a failure. A busy machine then causes elections at any time, so
+    /// the test must retry its writes, and cannot rely on a node to remain the leader.
     pub fn short_timeouts() -> Options {
         Options { profile: "lan", ..Options::default() }
     }
 
-    /// For a test of network faults: proxies between the regions, and short timeouts.
+    /// For a test of network faults: proxies between the regions.
     pub fn meshed() -> Options {
-        Options { meshed: true, ..Options::short_timeouts() }
+        Options { meshed: true, ..Options::default() }
+    }
+
+    /// For a test that allows no stale read and no refusal: requests wait for a leader for 30 seconds.
+    #[must_use]
+    pub fn with_long_waits(mut self) -> Options {
+        self.settings
+            .extend(["reads.strict_wait_max", "reads.failover_wait_max"].map(|key| (key, config::quoted("30s"))));
+        self
     }
 
     /// For a test that takes the quorum away: requests then fail after one second, instead of three or ten.
@@ -218,6 +230,7 @@ impl Cluster {
                 operator,
                 node: 0,
                 login: None,
+                counts_heap: options.counts_heap,
                 directory: region_dir,
                 process: None,
             });
@@ -234,7 +247,7 @@ impl Cluster {
     pub fn configure(&self, index: usize, overrides: &[(&str, String)]) {
         let region = &self.regions[index];
         let mut settings: Settings = config::base(region.http, region.peer, &region.data(), self.options.profile);
-        settings.set("operator.listen", config::quoted(region.operator));
+        settings.set("metrics.listen", config::quoted(region.operator));
         if region.transport != HttpTransport::Plain {
             let pair = certificate::shared();
             for (key, name, text) in
@@ -343,7 +356,7 @@ impl Cluster {
         wait::until("all regions to be ready", WAIT_TIMEOUT, || async {
             let status = self.cluster_status().await?;
             let is_ready = |region: &&Region| status.member(region.name).is_some_and(|member| member.is_ready);
-            // Without siblings, every node votes. Older releases report no pending votes.
+            // Without siblings, every node votes.
             let has_voters = status.voters.len() >= regions && (regions == running.len() || !status.is_vote_pending);
             let is_done = running.iter().all(is_ready) && has_voters;
             if is_done { Ok(()) } else { Err(format!("{status:?}")) }

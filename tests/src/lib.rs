@@ -16,6 +16,7 @@ pub mod content;
 pub mod environment;
 pub mod faketime;
 pub mod fuzz;
+pub mod heap;
 pub mod history;
 pub mod image;
 pub mod issuer;

@@ -43,8 +43,11 @@ pub async fn await_code(log: &Path, code: &str) -> Vec<Value> {
 
 /// Returns the entries of a log that have this code so far.
 pub fn with_code(log: &Path, code: &str) -> Vec<Value> {
-    let has_code = |entry: &Value| entry["code"] == code;
-    read(log).lines().filter_map(|line| serde_json::from_str(line).ok()).filter(has_code).collect()
+    matching(log, |entry| entry["code"] == code)
+}
+
+pub(crate) fn matching(log: &Path, is_match: impl Fn(&Value) -> bool) -> Vec<Value> {
+    read(log).lines().filter_map(|line| serde_json::from_str(line).ok()).filter(is_match).collect()
 }
 
 /// Counts the entries of a log by their code.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -58,6 +59,10 @@ impl Process {
 
     pub fn log(&self) -> &Path {
         &self.log
+    }
+
+    pub(crate) fn write_to_stdin(&self, bytes: &[u8]) {
+        self.child.stdin.as_ref().expect("the node has a pipe").write_all(bytes).expect("the node runs");
     }
 
     fn signal(&self, signal: Signal) {
@@ -118,7 +123,7 @@ impl Process {
         wait::until(&description, timeout, || std::future::ready(exit_status())).await
     }
 
-    /// Resets the peak RSS.
+    /// Resets the peak RSS. RSS is for benchmarks; tests assert [`crate::heap::usage`].
     pub fn reset_peak(&self) {
         fs::write(format!("/proc/{}/clear_refs", self.id()), "5").expect("clear_refs of a child is writable");
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::admin::{Admin, NodeStatus};
 use crate::binaries::binaries;
+use crate::heap;
 use crate::layout::Member;
 use crate::process::Process;
 
@@ -42,6 +43,7 @@ pub struct Region {
     pub node: u64,
     /// The `name:secret` of a robot with full permissions, if authentication is required.
     pub login: Option<String>,
+    pub(crate) counts_heap: bool,
     pub(crate) directory: PathBuf,
     pub(crate) process: Option<Process>,
 }
@@ -84,7 +86,9 @@ impl Region {
     pub fn start_binary(&mut self, node: &Path, variables: &[(&str, &str)]) {
         assert!(self.process.is_none(), "{} is already running", self.name);
         let config = self.directory.join("node.toml");
-        self.process = Some(Process::start_with(node, &config, &self.log(), variables));
+        let mut variables = variables.to_vec();
+        variables.extend(self.counts_heap.then_some((heap::VARIABLE, "1")));
+        self.process = Some(Process::start_with(node, &config, &self.log(), &variables));
     }
 
     /// The registry address with scheme and credentials, in the form that [`crate::client::Client::new`] takes.

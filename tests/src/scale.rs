@@ -1,7 +1,10 @@
 //! Sizes and seeds of the test suites. The default size suits a debug build on two cores.
 
-/// How far a node's RSS may rise above idle, in any build profile.
+/// How far a node's allocated bytes may rise above idle.
 pub const ABOVE_IDLE_BYTES_MAX: u64 = 64 << 20;
+
+/// Tests add small offsets to a seed, so it is far from the small seeds that they use as constants.
+const DEFAULT_SEED: u64 = 10_007;
 
 /// The environment variable that scales sizes and rounds, in percent of the full size.
 pub const VARIABLE: &str = "LONGSHORE_TEST_SCALE";
@@ -16,10 +19,10 @@ fn scale_by(small: u64, full: u64, percent: u64) -> u64 {
     (full.saturating_mul(percent.min(100)) / 100).max(small)
 }
 
-/// Picks the seed for this run and prints how to reproduce it.
+/// Returns and prints the seed. It is the same in every run, unless `LONGSHORE_TEST_SEED` sets another.
 pub fn seed(test: &str) -> u64 {
     let given = std::env::var("LONGSHORE_TEST_SEED").ok().and_then(|value| value.parse::<u64>().ok());
-    let seed = given.unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = given.unwrap_or(DEFAULT_SEED);
     println!("{test}: seed {seed}; repeat with LONGSHORE_TEST_SEED={seed}");
     seed
 }

@@ -75,8 +75,7 @@ fn storage_cases() -> Vec<Case> {
 /// Long read timeouts, so that a busy test machine does not cause stale reads. A single node needs them too: its reads
 /// wait while it applies another case's 4 MiB manifest.
 fn linearizable_options() -> Options {
-    let settings = ["reads.strict_wait_ms_max", "reads.failover_wait_ms_max"].map(|key| (key, "\"30s\"".to_owned()));
-    Options { profile: "wan", settings: settings.to_vec(), ..Options::default() }
+    Options::default().with_long_waits()
 }
 
 /// Clients authenticate with bearer tokens.
@@ -118,26 +117,23 @@ struct Suite {
     has_bucket: bool,
     /// True if the cases would interfere with each other when run in parallel.
     is_serial: bool,
-    /// True if the suite runs only with `--ignored` or `--include-ignored`, like a test marked `#[ignore = "runs by area"]`.
-    is_long: bool,
+    /// True if the suite needs `--ignored` or `--include-ignored`, like a test marked `#[ignore = "runs by area"]`.
+    runs_by_area: bool,
     arm64: Arm64,
 }
 
-const SUITES: [Suite; 9] = [
-    Suite::new("one_region", 1, linearizable_options, common_cases).long(),
-    Suite::new("https", 1, https_options, authenticated_cases).long(),
-    Suite::new("http2", 1, http2_options, common_cases).long(),
+const SUITES: [Suite; 10] = [
+    Suite::new("one_region", 1, linearizable_options, common_cases).by_area(),
+    Suite::new("https", 1, https_options, authenticated_cases).by_area(),
+    Suite::new("http2", 1, http2_options, common_cases).by_area(),
     Suite::new("three_regions", 3, token_options, authenticated_cases),
-    Suite::new("siblings", 3, sibling_options, common_cases).long(),
-    Suite::new("chunk_minimum", 3, chunk_minimum::options, chunk_minimum::all_cases).long(),
-    Suite { has_bucket: true, ..Suite::new("siblings_in_bucket", 3, sibling_options, storage_cases) }.long(),
-    Suite { is_serial: true, ..Suite::new("small_limits", 1, limits::options, limits::cases) }.long(),
-    Suite { is_serial: true, ..Suite::new("restarts", 3, restarts::options, restarts::cases) }.long(),
+    Suite::new("siblings", 3, sibling_options, common_cases).by_area(),
+    Suite::new("chunk_minimum", 3, chunk_minimum::options, chunk_minimum::all_cases).by_area(),
+    Suite { has_bucket: true, ..Suite::new("siblings_in_bucket", 3, sibling_options, storage_cases) }.by_area(),
+    Suite { is_serial: true, ..Suite::new("small_limits", 1, limits::options, limits::cases) }.by_area(),
+    Suite { is_serial: true, ..Suite::new("restarts", 3, restarts::options, restarts::cases) }.by_area(),
+    Suite { is_serial: true, ..Suite::new("broken_links", 3, Options::meshed, partitions::cases) }.by_area(),
 ];
-
-/// Needs short timeouts to detect its partitions, so it runs alone: the load of the other suites would exceed them.
-const BROKEN_LINKS: Suite =
-    Suite { is_serial: true, ..Suite::new("broken_links", 3, Options::meshed, partitions::cases) }.long();
 
 /// These replace all other suites if [`architectures::programs`] is set.
 const ARM64_SUITES: [Suite; 2] = [
@@ -147,11 +143,20 @@ const ARM64_SUITES: [Suite; 2] = [
 
 impl Suite {
     const fn new(name: &'static str, nodes: usize, options: fn() -> Options, cases: fn() -> Vec<Case>) -> Suite {
-        Suite { name, nodes, options, cases, has_bucket: false, is_serial: false, is_long: false, arm64: Arm64::Absent }
+        Suite {
+            name,
+            nodes,
+            options,
+            cases,
+            has_bucket: false,
+            is_serial: false,
+            runs_by_area: false,
+            arm64: Arm64::Absent,
+        }
     }
 
-    const fn long(self) -> Suite {
-        Suite { is_long: true, ..self }
+    const fn by_area(self) -> Suite {
+        Suite { runs_by_area: true, ..self }
     }
 
     /// Wraps the cases as tests. Without a cluster, the tests can be listed but not run.
@@ -172,7 +177,7 @@ impl Suite {
                 });
                 Ok(())
             })
-            .with_ignored_flag(self.is_long)
+            .with_ignored_flag(self.runs_by_area)
         };
         (self.cases)().into_iter().map(trial).collect()
     }
@@ -188,7 +193,7 @@ impl Suite {
                 |text: &String| if arguments.exact { trial.name() == text } else { trial.name().contains(text) };
             arguments.filter.as_ref().is_none_or(is_match) && !arguments.skip.iter().any(is_match)
         };
-        let is_in_tier = arguments.include_ignored || arguments.ignored == self.is_long;
+        let is_in_tier = arguments.include_ignored || arguments.ignored == self.runs_by_area;
         if !is_in_tier || !listed.iter().any(is_selected) {
             return false;
         }
@@ -234,7 +239,7 @@ fn main() -> ExitCode {
         return if ARM64_SUITES.iter().any(run) { ExitCode::FAILURE } else { ExitCode::SUCCESS };
     }
     if arguments.list {
-        let _has_failed = (SUITES.each_ref().map(run), run(&BROKEN_LINKS));
+        let _has_failed = SUITES.each_ref().map(run);
         return ExitCode::SUCCESS;
     }
     // Run the suites in parallel, because the serial ones spend most of their time waiting.
@@ -242,6 +247,5 @@ fn main() -> ExitCode {
         let running = SUITES.each_ref().map(|suite| scope.spawn(|| run(suite)));
         running.map(|suite| matches!(suite.join(), Ok(false))).iter().all(|passed| *passed)
     });
-    let has_failed = run(&BROKEN_LINKS);
-    if all_passed && !has_failed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

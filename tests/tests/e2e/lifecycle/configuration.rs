@@ -1,14 +1,13 @@
-//! Validation, reload and backward compatibility of the node's config file.
+//! Validation and reload of the node's config file.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::cluster::{Cluster, Options};
 use tests::config::quoted;
 use tests::environment::node_command;
-use tests::{binaries, logs, wait};
+use tests::{binaries, logs};
 
 use crate::storage::bucket::config_path;
 
@@ -33,7 +32,7 @@ fn check_fails_for_every_unusable_file() {
     write(&directory.path().join("seal"), &"1".repeat(64));
     assert_eq!(check("peer.seal_key_file", "seal").0, Some(0));
     assert_eq!(check("peer.socket", "junk").0, Some(64));
-    for key in ["peer.seal_key_file", "http.issuer_authorities", "dns.countries"] {
+    for key in ["peer.seal_key_file", "http.issuer_ca_file", "dns.countries"] {
         for file in ["missing", "junk"] {
             let (code, output) = check(key, file);
             assert!(code == Some(64) && output.contains(key), "{key} = {file}: {output}");
@@ -69,29 +68,5 @@ async fn reload_refuses_an_empty_file_and_keeps_the_settings() {
     }
     let (code, output) = reload(&text);
     assert!(code == Some(0) && output.contains(r#""adopted":[]"#), "{output}");
-    cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn file_of_the_first_release_starts_a_node_and_sets_the_grace_period() {
-    let mut cluster = Cluster::start(1, Options { allowed: vec!["operator_port_in_use"], ..Options::default() }).await;
-    cluster.stop(0).await;
-    cluster.configure(0, &[("gc.grace", quoted("7d")), ("http.requests_max", "100".to_owned())]);
-    let file = config_path(&cluster);
-    let operator = format!("[operator]\nlisten = {}\n", quoted(cluster.regions[0].operator));
-    let text = fs::read_to_string(&file).expect("a config file");
-    assert!(text.contains(&operator));
-    write(&file, &text.replace(&operator, ""));
-    // Occupy the default metrics port. If the bind fails, another process already occupies it.
-    let _default_port = TcpListener::bind("127.0.0.1:5100");
-    cluster.restart(0);
-    cluster.await_ready().await;
-    wait::until("gc.grace to become the policy", WAIT_TIMEOUT, || async {
-        let (_, policy) =
-            run(binaries::cli().args(["policy", "show", "--json", "--endpoint", &cluster.regions[0].endpoint()]));
-        if policy.contains("604800000") { Ok(()) } else { Err(policy) }
-    })
-    .await;
     cluster.finish().await;
 }

@@ -20,11 +20,12 @@ const UNREADY: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
 fn options() -> Options {
     let allowed = vec!["inventory_step_failed", "reconciliation_failed"];
-    Options { allowed, ..Options::short_timeouts() }
+    Options { allowed, ..Options::default() }
 }
 
+/// With short timeouts, for the tests that wait until a member notices that it is cut off.
 fn siblings() -> Options {
-    Options { layout: PARIS.to_vec(), meshed: true, ..options() }
+    Options { layout: PARIS.to_vec(), meshed: true, allowed: options().allowed, ..Options::short_timeouts() }
 }
 
 fn operator(cluster: &Cluster, index: usize) -> Operator {
@@ -158,7 +159,7 @@ async fn read_only_blob_volume_serves_pulls_and_fails_the_check() {
 
 #[tokio::test]
 async fn leaving_member_is_unready_while_it_still_serves() {
-    let settings = vec![("shutdown.lame_duck_ms", quoted("10min"))];
+    let settings = vec![("shutdown.lame_duck", quoted("10min"))];
     let cluster = Cluster::start(2, Options { settings, layout: PARIS[..2].to_vec(), ..options() }).await;
     let operator = operator(&cluster, 0);
     let clients = async {
@@ -192,7 +193,7 @@ async fn cordon_of_the_only_region_fails_the_check() {
 #[ignore = "runs in CI"]
 async fn every_node_names_the_member_with_the_wrong_clock() {
     let Some(library) = faketime::library_or_skip() else { return };
-    let mut cluster = Cluster::start(3, siblings()).await;
+    let mut cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..options() }).await;
     cluster.kill(1);
     cluster.regions[1].start_with(&faketime::variables(&library, "-20m"));
     for index in 0..3 {

@@ -64,7 +64,7 @@ async fn restart(cluster: &mut Cluster, index: usize, settings: &[(&str, String)
 async fn before_join(options: Options) -> (Cluster, String) {
     let cluster = Cluster::start_with_spare(1, 1, options).await;
     let [paris, virginia] = [&cluster.regions[0], &cluster.regions[1]];
-    let create = format!("token create --join --output-file token --endpoint {}", paris.endpoint());
+    let create = format!("token create --join --output token --endpoint {}", paris.endpoint());
     cli(&cluster, &create).await.assert(0, "--token-file token");
     let arguments = format!("{} --node {} --region virginia --token-file token", paris.peer, virginia.peer);
     (cluster, arguments)
@@ -76,7 +76,7 @@ fn tolerant(options: Options) -> Options {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn printed_commands_form_a_healthy_cluster() {
-    let mut cluster = Cluster::uninitialized(2, Options { profile: "wan", ..Options::default() }).await;
+    let mut cluster = Cluster::uninitialized(2, Options::default()).await;
     restart(&mut cluster, 0, &[]).await;
     restart(&mut cluster, 1, &[]).await;
     let init = cli(&cluster, &format!("init --region paris --node {}", cluster.regions[0].peer)).await;
@@ -97,7 +97,7 @@ async fn token_file_is_replaced_by_a_private_one() {
     let file = cluster.directory().join("token");
     let first = fs::read_to_string(&file).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    let line = format!("token create --join --output-file token --endpoint {}", cluster.regions[0].endpoint());
+    let line = format!("token create --join --output token --endpoint {}", cluster.regions[0].endpoint());
     let created = cli(&cluster, &line).await;
     let second = fs::read_to_string(&file).unwrap();
     assert!(second != first && created.stdout.is_empty() && !created.stderr.contains(second.trim()));
@@ -199,7 +199,8 @@ async fn hello_reports_membership_without_credentials() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn slow_path_is_reported_with_its_direction() {
-    let cluster = Cluster::start(2, tolerant(Options::meshed())).await;
+    // The delay exceeds the limit of the short timeouts. `doctor` needs no quorum to report it.
+    let cluster = Cluster::start(2, tolerant(Options { meshed: true, ..Options::short_timeouts() })).await;
     cluster.mesh.as_ref().unwrap().delay(1, 0, Duration::from_millis(120));
     let failures = doctor(&cluster).await.failures("round_trip");
     assert!(failures.iter().any(|failure| failure.starts_with("virginia paris")), "{failures:?}");

@@ -12,7 +12,7 @@ use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::Manifest;
 use tests::operator::Operator;
 use tests::receiver::{Reaction, WebhookRequest};
-use tests::{scale, wait};
+use tests::{heap, scale, wait};
 
 use crate::observability::webhooks::start;
 
@@ -51,8 +51,8 @@ impl Deliveries {
 #[ignore = "runs by area"]
 async fn receiver_gets_all_events_or_exact_gap_after_outage() {
     let count = usize::try_from(scale::scaled(3_000, 1_000_000)).expect("the count fits in usize");
-    let ((cluster, operator, receiver), baseline) =
-        tokio::join!(start(1, Options::default()), Cluster::start(1, Options::default()));
+    let options = Options { counts_heap: true, ..Options::default() };
+    let ((cluster, operator, receiver), baseline) = tokio::join!(start(1, options.clone()), Cluster::start(1, options));
     let deliveries = Arc::new(Mutex::new(Deliveries::default()));
     let shared = deliveries.clone();
     receiver.set_behaviour(move |request| shared.lock().expect("not poisoned").accept(request));
@@ -73,12 +73,13 @@ async fn receiver_gets_all_events_or_exact_gap_after_outage() {
     }
     for name in ["there", "back", "late"] {
         let flags = "--kind tag-moved --format cloudevents-batch --backoff 50ms";
-        operator.run(&format!("webhook add {name} {}/{name} {flags}", receiver.url)).await;
+        operator.run(&format!("webhook create {name} {}/{name} {flags}", receiver.url)).await;
     }
     tokio::join!(move_tags(&cluster, count / TAGS), move_tags(&baseline, count / TAGS));
     let all = await_events("there", count).await;
     assert!(all.len() == count && all.is_sorted_by(|one, next| one < next));
-    let [with, without] = [&cluster, &baseline].map(|one| one.regions[0].process().resident());
+    let with = heap::usage(cluster.regions[0].process()).await.bytes;
+    let without = heap::usage(baseline.regions[0].process()).await.bytes;
     println!("{count} events behind: {} MiB, and {} MiB without webhooks", with >> 20, without >> 20);
     assert!(with <= without + EXTRA_MEMORY_BYTES_MAX);
     baseline.finish().await;

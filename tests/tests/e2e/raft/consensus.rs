@@ -13,7 +13,7 @@ use tests::wait;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn partitioned_region_does_not_raise_term() {
-    let cluster = Cluster::start(3, Options::meshed()).await;
+    let cluster = Cluster::start(3, Options { meshed: true, ..Options::short_timeouts() }).await;
     let victim = cluster.follower().await;
     cluster.partition(victim);
     wait::until("the region to detect the partition", WAIT_TIMEOUT, || async {
@@ -46,11 +46,12 @@ async fn partitioned_region_does_not_raise_term() {
 #[ignore = "runs by area"]
 async fn paused_leader_serves_no_unmarked_stale_read() {
     let cluster = Cluster::start(3, Options::short_timeouts()).await;
-    let leader = cluster.leader().await;
-    let other = (leader + 1) % 3;
+    let leader = 0;
+    let other = 1;
     let image = |number| tests::image::Image::new(number, &[10]);
-    cluster.at(leader).push_image("team/app", "latest", &image(1)).await.expect("the push succeeds");
+    cluster.at(leader).push_image_with_retries("team/app", "latest", &image(1), WAIT_TIMEOUT).await.expect("a push");
     for number in 2..4 {
+        cluster.make_leader(leader).await;
         cluster.regions[leader].process().pause();
         let next = image(number);
         let pushed = cluster.at(other).push_image_with_retries("team/app", "latest", &next, WAIT_TIMEOUT).await;
@@ -68,11 +69,6 @@ async fn paused_leader_serves_no_unmarked_stale_read() {
             if status.has_quorum { Ok(()) } else { Err("no quorum".to_owned()) }
         })
         .await;
-        let name = cluster.regions[leader].name;
-        wait::until("leadership to return to the resumed node", WAIT_TIMEOUT, || async {
-            cluster.regions[other].admin().await?.transfer_leader(name).await
-        })
-        .await;
     }
     cluster.finish().await;
 }
@@ -82,8 +78,11 @@ async fn paused_leader_serves_no_unmarked_stale_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn write_waits_until_log_entry_meets_durability() {
-    let settings = vec![("reads.failover_wait_ms_max", "\"1s\"".to_owned())];
-    let cluster = Cluster::start(3, Options { durability: "all", settings, ..Options::meshed() }).await;
+    // A read lease of the partitioned region would delay the writes for another reason.
+    let settings = vec![("reads.lease", "\"leader\"".to_owned())];
+    let cluster =
+        Cluster::start(3, Options { durability: "all", settings, ..Options::meshed() }.with_short_failover_wait())
+            .await;
     let (leader, behind) = (cluster.leader().await, cluster.follower().await);
     let other = 3 - leader - behind;
     let image = tests::image::Image::new(1, &[10]);
@@ -142,7 +141,7 @@ async fn check_delete_durability(cluster: &Cluster, [leader, other]: [usize; 2],
 /// Any region accepts a transfer request, and success means that the transfer is complete.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_forwards_leadership_transfer() {
-    let cluster = Cluster::start(3, Options::short_timeouts()).await;
+    let cluster = Cluster::start(3, Options::default()).await;
     let leader = cluster.leader().await;
     let (follower, target) = ((leader + 1) % 3, (leader + 2) % 3);
     wait::until("the leadership transfer", WAIT_TIMEOUT, || async {

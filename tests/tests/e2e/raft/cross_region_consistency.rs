@@ -174,7 +174,7 @@ impl RoundRobinClient {
 async fn regions_respond_as_one_registry() {
     let seed = scale::seed("cross region consistency");
     let rounds = scale::scaled(12, 1000);
-    let cluster = Cluster::start(3, Options::short_timeouts()).await;
+    let cluster = Cluster::start(3, Options::default().with_long_waits()).await;
     let mut client = RoundRobinClient::new(cluster.round_robin(), false);
     let mut random = Random::new(seed);
     let started = Instant::now();
@@ -207,7 +207,9 @@ async fn kill_leader_at(cluster: &mut Cluster, steps: &AtomicU64, target: u64) {
 async fn leader_crashes_cause_only_retryable_errors() {
     let seed = scale::seed("cross region consistency kills");
     let rounds = scale::scaled(20, 1000);
-    let mut cluster = Cluster::start(3, Options::short_timeouts()).await;
+    // Reads outwait the elections, because a stale answer would differ from that of a single registry.
+    let settings = vec![("reads.strict_wait_max", tests::config::quoted("30s"))];
+    let mut cluster = Cluster::start(3, Options { settings, ..Options::short_timeouts() }).await;
     let mut client = RoundRobinClient::new(cluster.round_robin(), true);
     let mut random = Random::new(seed);
     for number in 0..rounds {

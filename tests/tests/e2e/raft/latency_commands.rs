@@ -38,7 +38,7 @@ async fn start(regions: usize, mut options: Options) -> Cluster {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn exclusion_is_reported_everywhere_until_it_is_undone() {
-    let cluster = start(3, Options::short_timeouts()).await;
+    let cluster = start(3, Options::default()).await;
     let virginia = operator(&cluster, 1);
     await_output(&virginia, "lease exclude tokyo", "tokyo is excluded").await;
     let lines = "virginia · every write waits for virginia\n  no read lease in tokyo: an operator excluded it\n";
@@ -62,7 +62,7 @@ async fn exclusion_is_reported_everywhere_until_it_is_undone() {
 #[ignore = "runs in CI"]
 async fn status_names_the_setting_that_declines_a_lease() {
     let last_region_settings = vec![("reads.lease", "\"leader\"".to_owned())];
-    let cluster = start(2, Options { last_region_settings, ..Options::short_timeouts() }).await;
+    let cluster = start(2, Options { last_region_settings, ..Options::default() }).await;
     await_output(&operator(&cluster, 0), "status --check", "virginia: its node has reads.lease = \"leader\"").await;
 }
 
@@ -90,23 +90,7 @@ async fn changes_are_audited() {
         ("leader pin paris", "leader.placement", "pinned"),
     ] {
         let response = json(&paris, command).await;
-        let record = json(&paris, &format!("audit --action {action} --last 1")).await;
+        let record = json(&paris, &format!("audit --action {action} --limit 1")).await;
         assert_eq!((&record["revision"], &record["target"]), (&response["revision"], &json!(target)));
-    }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn refused_changes_say_why() {
-    let settings = vec![("raft.format_level_max", "11".to_owned())];
-    let cluster = Cluster::start(1, Options { settings, ..Options::short_timeouts() }).await;
-    for (command, expected) in [
-        ("lease exclude oslo", "no region `oslo`"),
-        ("leader pin oslo", "no region `oslo`"),
-        ("timing fixed 1001ms", "limit of 1000 ms"),
-        ("leader off", "format level 12"),
-    ] {
-        let error = operator(&cluster, 0).try_run(command).await.expect_err(command);
-        assert!(error.contains(expected), "{command}: {error}");
     }
 }

@@ -132,5 +132,5 @@ async fn acknowledged_pushes_survive_failover_on_lan() {
 #[ignore = "runs by area"]
 async fn acknowledged_pushes_survive_failover_on_wan() {
     let round_trip = Duration::from_millis(100);
-    check_leader_failover(Options { profile: "wan", meshed: true, round_trip, ..Options::default() }).await;
+    check_leader_failover(Options { meshed: true, round_trip, ..Options::default() }).await;
 }

@@ -13,10 +13,10 @@ const DISTANT: Duration = Duration::from_millis(40);
 /// Long enough for a transfer. A slower machine can only make a test miss a wrong transfer, and never fail.
 const OBSERVATION: Duration = Duration::from_secs(4);
 
-/// Region 0 leads. The `wan` timeouts keep a busy machine from causing elections.
+/// Region 0 leads.
 async fn start(round_trip: Duration) -> Cluster {
     let settings = vec![("raft.leader_placement_window", "\"1s\"".to_owned())];
-    Cluster::start(2, Options { profile: "wan", round_trip, settings, ..Options::meshed() }).await
+    Cluster::start(2, Options { round_trip, settings, ..Options::meshed() }).await
 }
 
 async fn run(cluster: &Cluster, command: &str) -> String {

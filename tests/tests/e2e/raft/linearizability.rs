@@ -11,7 +11,7 @@ use tests::client::Client;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::concurrent::{Actor, Fixtures, Recorder, RegionClient};
 use tests::history::{Contradiction, check};
-use tests::scale;
+use tests::{heap, scale};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -48,11 +48,10 @@ const REQUIRED_OUTCOMES: &[(&str, &str)] = &[
     ("list referrers", "200"),
 ];
 
-/// Sets a long read timeout, so that a busy test machine does not cause stale reads. Disables lease reads in the last
-/// region.
+/// Disables lease reads in the last region.
 fn options() -> Options {
-    let settings = vec![("reads.strict_wait_ms_max", "\"30s\"".to_owned())];
-    Options { settings, last_region_settings: vec![("reads.lease", "\"off\"".to_owned())], ..Options::short_timeouts() }
+    let last_region_settings = vec![("reads.lease", "\"off\"".to_owned())];
+    Options { last_region_settings, counts_heap: true, ..Options::default() }.with_long_waits()
 }
 
 fn single_endpoint(address: &str) -> Vec<RegionClient> {
@@ -142,9 +141,10 @@ async fn concurrent_workload_is_linearizable() {
     let record = Arc::new(Recorder::default());
     let cluster = Cluster::start(3, options()).await;
     Actor::new(0, single_endpoint(&cluster.regions[0].http.to_string()), &record, &fixtures, seed).prepare().await;
-    let idle: Vec<u64> = cluster.regions.iter().map(|region| region.process().resident()).collect();
-    cluster.regions.iter().for_each(|region| region.process().reset_peak());
-
+    let mut idle = Vec::new();
+    for region in &cluster.regions {
+        idle.push(heap::usage(region.process()).await.bytes);
+    }
     let started = Instant::now();
     run_workload(&cluster, &record, &fixtures, seed).await;
     let (requests, seconds) = (record.requests(), started.elapsed().as_secs_f64());
@@ -162,7 +162,7 @@ async fn concurrent_workload_is_linearizable() {
     cluster.assert_same_state(WAIT_TIMEOUT).await;
     assert_sessions(&cluster, &record);
     for (region, idle) in cluster.regions.iter().zip(idle) {
-        let rise = region.process().peak().saturating_sub(idle);
+        let rise = heap::usage(region.process()).await.peak_bytes.saturating_sub(idle);
         println!("{}: {} KiB above idle", region.name, rise / 1024);
         assert!(rise <= scale::ABOVE_IDLE_BYTES_MAX, "{}: {rise} bytes above idle", region.name);
     }

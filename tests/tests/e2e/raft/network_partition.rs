@@ -38,13 +38,18 @@ async fn assert_misses_are_503(region: &Registry) {
 async fn check_partition(isolate_leader: bool) {
     let seed = scale::seed("network partition");
     let image = Image::new(seed, &[PIECE_BYTES + 9, 100]);
-    let cluster = Cluster::start(3, Options::meshed().with_short_failover_wait()).await;
-    cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push succeeds");
+    let cluster =
+        Cluster::start(3, Options { meshed: true, ..Options::short_timeouts() }.with_short_failover_wait()).await;
+    cluster.at(0).push_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT).await.expect("the push succeeds");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
+    cluster.assert_same_state(WAIT_TIMEOUT).await;
     let victim = if isolate_leader { cluster.leader().await } else { cluster.follower().await };
     let others: Vec<usize> = (0..3).filter(|index| *index != victim).collect();
     let isolated = cluster.at(victim);
-    isolated.pull_image("team/app", "v1", &image).await.expect("served before the partition");
+    isolated
+        .pull_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT)
+        .await
+        .expect("served before the partition");
 
     cluster.partition(victim);
     let first = isolated.manifest("team/app", "v1").await.expect("a pull is served without a quorum");
@@ -99,7 +104,7 @@ async fn partitioned_leader_serves_pulls_and_rejects_pushes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn first_pull_after_partition_does_not_wait_for_failover() {
-    let settings = vec![("reads.failover_wait_ms_max", "\"1h\"".to_owned())];
+    let settings = vec![("reads.failover_wait_max", "\"1h\"".to_owned())];
     let cluster = Cluster::start(2, Options { settings, ..Options::meshed() }).await;
     cluster
         .at(0)

@@ -15,6 +15,11 @@ fn options() -> Options {
     Options { allowed: vec!["state_outdated"], ..Options::short_timeouts() }
 }
 
+/// A clone causes no election, so these tests need no short timeouts.
+fn clone_options() -> Options {
+    Options { allowed: vec!["state_outdated"], ..Options::default() }
+}
+
 fn image(number: u64) -> Image {
     Image::new(number, &[2_000])
 }
@@ -123,7 +128,7 @@ async fn node_keeps_serving_the_push_that_a_reverted_majority_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn clone_is_refused_even_while_the_original_restarts() {
-    let mut cluster = Cluster::start_with_spare(3, 1, options()).await;
+    let mut cluster = Cluster::start_with_spare(3, 1, clone_options()).await;
     cluster.regions[3].revert(&cluster.regions[1].snapshot(), Volume::Both);
     cluster.restart(3);
     await_outdated(&cluster, 3, "refused as a clone").await;
@@ -144,7 +149,7 @@ async fn first_poll_of_a_refused_clone_does_not_displace_the_original() {
     // Without mTLS, the test can repeat that poll.
     let settings = vec![("peer.insecure", "true".to_owned())];
     let allowed = vec!["state_outdated", "peer_tls_disabled"];
-    let mut cluster = Cluster::start_with_spare(3, 1, Options { settings, allowed, ..options() }).await;
+    let mut cluster = Cluster::start_with_spare(3, 1, Options { settings, allowed, ..clone_options() }).await;
     cluster.regions[3].revert(&cluster.regions[1].snapshot(), Volume::Both);
     cluster.restart(3);
     await_outdated(&cluster, 3, "refused as a clone").await;
@@ -175,7 +180,7 @@ async fn first_poll_of_a_refused_clone_does_not_displace_the_original() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn copied_blob_disk_is_refused_before_it_joins() {
-    let mut cluster = Cluster::start_with_spare(1, 1, Options::short_timeouts()).await;
+    let mut cluster = Cluster::start_with_spare(1, 1, Options::default()).await;
     cluster.regions[1].revert(&cluster.regions[0].snapshot(), Volume::Blobs);
     cluster.restart(1);
     let [original, copy] = &cluster.regions[..] else { panic!("there are two nodes") };

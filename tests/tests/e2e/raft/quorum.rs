@@ -22,7 +22,8 @@ async fn make_leader(cluster: &Cluster, index: usize) {
 #[ignore = "runs by area"]
 async fn isolated_leader_with_a_longer_timeout_serves_no_stale_tag() {
     let last = vec![("raft.profile", "\"wan\"".to_owned())];
-    let cluster = Cluster::start(3, Options { last_region_settings: last, ..Options::meshed() }).await;
+    let cluster =
+        Cluster::start(3, Options { last_region_settings: last, meshed: true, ..Options::short_timeouts() }).await;
     let (old, new) = (Manifest::padded_index(1, 100), Manifest::padded_index(2, 100));
     let (follower, deadline) = (cluster.at(0), Instant::now() + WAIT_TIMEOUT);
     retry_until(deadline, || follower.put_manifest("app", "v1", &old)).await.expect("the first push");
@@ -77,7 +78,7 @@ async fn follower_of_a_leader_without_a_majority_reports_no_quorum() {
 #[ignore = "runs by area"]
 async fn write_that_never_reached_the_dead_leader_gets_503() {
     // With these timeouts, the survivor still considers the leader alive when the write arrives.
-    let mut cluster = Cluster::start(3, Options { profile: "wan", ..Options::default() }).await;
+    let mut cluster = Cluster::start(3, Options::default()).await;
     let leader = cluster.leader().await;
     let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(leader);

@@ -22,11 +22,6 @@ const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#
 const READ_INDEX_READS: &str = r#"longshore_linearizable_reads_total{path="read_index"}"#;
 const TAG: &str = "/v2/app/manifests/v1";
 
-/// With the `lan` profile, a busy machine causes elections and suspends healthy lease holders.
-fn options() -> Options {
-    Options { profile: "wan", ..Options::default() }
-}
-
 async fn count(region: &Region, name: &str) -> u64 {
     metric(region, name).await.expect("a metric")
 }
@@ -116,7 +111,7 @@ async fn assert_reads_are_local(region: &Region, image: &Image) {
 
 #[tokio::test]
 async fn second_of_two_regions_serves_every_read_locally() {
-    let cluster = Cluster::start(2, options()).await;
+    let cluster = Cluster::start(2, Options::default()).await;
     let image = push_app(&cluster).await;
     assert_reads_are_local(&cluster.regions[cluster.follower().await], &image).await;
     cluster.finish().await;
@@ -125,7 +120,7 @@ async fn second_of_two_regions_serves_every_read_locally() {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn three_regions_serve_every_read_locally_with_tokens() {
-    let cluster = Cluster::start(3, Options { login: true, ..options() }).await;
+    let cluster = Cluster::start(3, Options { login: true, ..Options::default() }).await;
     let image = push_app(&cluster).await;
     for region in &cluster.regions {
         assert_reads_are_local(region, &image).await;
@@ -136,7 +131,7 @@ async fn three_regions_serve_every_read_locally_with_tokens() {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn learner_serves_every_read_locally() {
-    let mut cluster = Cluster::start_with_spare(7, 1, options()).await;
+    let mut cluster = Cluster::start_with_spare(7, 1, Options::default()).await;
     cluster.restart(7);
     cluster.join(7, 0, None).await;
     let (learner, image) = (&cluster.regions[7], push_app(&cluster).await);
@@ -150,7 +145,7 @@ async fn learner_serves_every_read_locally() {
 /// The other follower shows that the leader has had time to grant leases.
 async fn assert_follower_uses_read_index(mode: &str) {
     let last_region_settings = vec![("reads.lease", format!("{mode:?}"))];
-    let cluster = Cluster::start(3, Options { last_region_settings, ..options() }).await;
+    let cluster = Cluster::start(3, Options { last_region_settings, ..Options::default() }).await;
     let (digest, configured) = (move_tag(&cluster, 0, 1).await, &cluster.regions[2]);
     wait::until("the other follower to read under a lease", WAIT_TIMEOUT, || async {
         if cluster.leader().await != 0 {

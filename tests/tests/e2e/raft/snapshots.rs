@@ -13,7 +13,7 @@ use tests::content::{Content, PIECE_BYTES, Random};
 use tests::image::{INDEX, Manifest};
 use tests::metrics::metric;
 use tests::registry::Registry;
-use tests::{scale, wait};
+use tests::{heap, scale, wait};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -92,8 +92,8 @@ impl WriteLoad {
     }
 }
 
-fn assert_memory_bounded(region: &Region, before: u64, label: &str) {
-    let peak = region.process().peak();
+async fn assert_memory_bounded(region: &Region, before: u64, label: &str) {
+    let peak = heap::usage(region.process()).await.peak_bytes;
     println!("{label}: before {} MiB, peak {} MiB", before / PIECE_BYTES, peak / PIECE_BYTES);
     let rise = peak.saturating_sub(before);
     assert!(rise <= scale::ABOVE_IDLE_BYTES_MAX, "{label} rose {} MiB above what it used before", rise / PIECE_BYTES);
@@ -136,8 +136,7 @@ async fn snapshot_transfer_resumes_after_crash() {
         if purged > mebibytes { Ok(()) } else { Err(format!("purged up to {purged}")) }
     })
     .await;
-    let sender_before = cluster.regions[leader].process().resident();
-    cluster.regions[leader].process().reset_peak();
+    let sender_before = heap::usage(cluster.regions[leader].process()).await.bytes;
 
     // Slow the link enough to kill the transfer partway and to measure concurrent writes.
     cluster.mesh.as_mut().expect("meshed").throttle(2, mebibytes * PIECE_BYTES / 10);
@@ -148,9 +147,7 @@ async fn snapshot_transfer_resumes_after_crash() {
     cluster.partition(2);
     cluster.restart(2);
     wait::until("the region to start again", WAIT_TIMEOUT, || cluster.regions[2].status()).await;
-    let receiver_before = cluster.regions[2].process().resident();
-    let code_before = cluster.regions[2].process().resident_code();
-    cluster.regions[2].process().reset_peak();
+    let receiver_before = heap::usage(cluster.regions[2].process()).await.bytes;
     let writes_before = load.count();
     cluster.heal(2);
     wait::until("the snapshot to be installed", LONG_TIMEOUT, || async {
@@ -171,11 +168,8 @@ async fn snapshot_transfer_resumes_after_crash() {
     );
     let p99 = load.finish("meanwhile").await;
     println!("p99 meanwhile is {:.2} times p99 before", p99.as_secs_f64() / p99_before.as_secs_f64().max(1e-9));
-    assert_memory_bounded(&cluster.regions[leader], sender_before, "the sender");
-    // The receiver had only just started. An idle node has its code paged in already, which is 10 MiB more in a debug
-    // build.
-    let code_paged_in = cluster.regions[2].process().resident_code().saturating_sub(code_before);
-    assert_memory_bounded(&cluster.regions[2], receiver_before + code_paged_in, "the receiver");
+    assert_memory_bounded(&cluster.regions[leader], sender_before, "the sender").await;
+    assert_memory_bounded(&cluster.regions[2], receiver_before, "the receiver").await;
 
     cluster.await_ready().await;
     cluster.assert_same_state(WAIT_TIMEOUT).await;
@@ -195,7 +189,7 @@ async fn snapshot_transfer_resumes_after_crash() {
 async fn long_log_replay_uses_bounded_memory() {
     let seed = scale::seed("snapshots log");
     let mebibytes = scale::scaled(100, 511);
-    let mut cluster = Cluster::start(1, Options::short_timeouts()).await;
+    let mut cluster = Cluster::start(1, Options { counts_heap: true, ..Options::default() }).await;
     cluster
         .at(0)
         .put_manifest("bulk/app", "first", &incompressible_manifest(seed, 1000))
@@ -209,7 +203,7 @@ async fn long_log_replay_uses_bounded_memory() {
     cluster.await_pushable(&cluster.regions[0]).await;
     fill(&cluster.at(0), seed + 1, mebibytes).await;
     // The caches of log and state are as full now as they will be after the start.
-    let idle = cluster.regions[0].process().resident();
+    let idle = heap::usage(cluster.regions[0].process()).await.bytes;
     cluster.kill(0);
     fs::rename(&early, &state).expect("a dead region's state can be replaced");
 
@@ -223,7 +217,7 @@ async fn long_log_replay_uses_bounded_memory() {
     let purged = metric(&cluster.regions[0], "longshore_log_purged_revision").await;
     println!("started with a log of {:.1} MiB, all of it applied again", log as f64 / PIECE_BYTES as f64);
     assert!(log >= mebibytes * PIECE_BYTES && purged == Ok(0), "the log holds {log} bytes, purged up to {purged:?}");
-    assert_memory_bounded(&cluster.regions[0], idle, "a start with a long log");
+    assert_memory_bounded(&cluster.regions[0], idle, "a start with a long log").await;
     let fetched = cluster.at(0).manifest("bulk/app", &format!("m{}", mebibytes - 1)).await.expect("the state is back");
     assert!(
         fetched.body == incompressible_manifest(seed + mebibytes, PIECE_BYTES).body,
@@ -240,10 +234,9 @@ async fn start_two_of_three_regions() -> Cluster {
         ("raft.snapshot_every", "20".to_owned()),
         ("raft.log_entries_kept", "10".to_owned()),
         // A busy machine loses the quorum for moments. Writes wait that out instead of being refused.
-        ("reads.failover_wait_ms_max", "\"30s\"".to_owned()),
+        ("reads.failover_wait_max", "\"30s\"".to_owned()),
     ];
-    // Another leader would send a snapshot of its own, so a busy machine must not cause an election.
-    let mut cluster = Cluster::uninitialized(3, Options { settings, profile: "wan", ..Options::meshed() }).await;
+    let mut cluster = Cluster::uninitialized(3, Options { settings, counts_heap: true, ..Options::meshed() }).await;
     cluster.restart(0);
     cluster.restart(1);
     cluster.init(0).await;

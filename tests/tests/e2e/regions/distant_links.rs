@@ -11,7 +11,7 @@ const MIB: u64 = 1024 * 1024;
 
 /// Paris has an image that virginia lacks, and its data connections are open.
 async fn cluster_with(image: &Image) -> Cluster {
-    let options = Options { profile: "wan", round_trip: Duration::from_millis(30), ..Options::meshed() };
+    let options = Options { round_trip: Duration::from_millis(30), ..Options::meshed() };
     let cluster = Cluster::start(2, options).await;
     let operator = Operator(cluster.regions[0].endpoint());
     operator.run("policy set cold --durability local --placement paris").await;

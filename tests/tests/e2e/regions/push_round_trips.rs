@@ -19,7 +19,7 @@ use tests::wait;
 const HOLD_MAX: Duration = Duration::from_secs(3);
 
 async fn two_regions() -> Cluster {
-    Cluster::start(2, Options { profile: "wan", ..Options::meshed() }).await
+    Cluster::start(2, Options::meshed()).await
 }
 
 fn operator(cluster: &Cluster) -> Operator {

@@ -15,7 +15,7 @@ const MIB: u64 = 1024 * 1024;
 const LAYER_BYTES: u64 = 12 * MIB;
 
 async fn start(regions: usize) -> (Cluster, Operator) {
-    let options = Options { profile: "wan", round_trip: Duration::from_millis(30), ..Options::meshed() };
+    let options = Options { round_trip: Duration::from_millis(30), ..Options::meshed() };
     let cluster = Cluster::start(regions, options).await;
     cluster.await_newest_level().await;
     cluster.await_round_trips().await;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::content::{Content, PIECE_BYTES};
 use tests::image::{Blob, Image};
 use tests::registry::with_digest;
@@ -61,10 +62,10 @@ async fn image_replicates_and_survives_loss_of_origin() {
     let settings = vec![
         // Throttle background replication, so that the pulls use fetch-through.
         ("replication.bandwidth", "\"8MiB/s\"".to_owned()),
-        ("shutdown.handover_ms_max", "60000".to_owned()),
-        ("shutdown.drain_ms_max", "60000".to_owned()),
+        ("shutdown.handover_max", quoted("60s")),
+        ("shutdown.drain_max", quoted("60s")),
     ];
-    let mut cluster = Cluster::start(3, Options { settings, ..Options::default() }).await;
+    let mut cluster = Cluster::start(3, Options { settings, ..Options::default() }.with_long_waits()).await;
     let regions = [cluster.at(0), cluster.at(1), cluster.at(2)];
 
     regions[0].push_image("team/app", "v1", &image).await.expect("the push succeeds");

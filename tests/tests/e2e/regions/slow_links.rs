@@ -53,7 +53,7 @@ async fn upload_like_dockerd(registry: &Registry, blob: &Blob) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn dockerd_pushes_over_a_slow_link_without_any_retry() {
-    let mut cluster = Cluster::start(2, Options { profile: "wan", ..Options::meshed() }).await;
+    let mut cluster = Cluster::start(2, Options::meshed()).await;
     Operator(cluster.regions[0].endpoint()).run("policy set first --durability local --placement paris").await;
     let registry = cluster.at(0);
     let mounted = Content::new(3, 6 * MIB);
@@ -101,7 +101,7 @@ async fn layer_reaches_the_other_region_during_its_upload() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn manifest_whose_blobs_are_still_behind_gets_429_while_replication_continues() {
-    let settings = vec![("writes.response_ms_max", "\"6s\"".to_owned())];
+    let settings = vec![("writes.response_max", "\"6s\"".to_owned())];
     let mut cluster = Cluster::start(2, Options { settings, ..Options::meshed() }).await;
     let operator = Operator(cluster.regions[0].endpoint());
     operator.run("policy set first --durability local --placement paris").await;

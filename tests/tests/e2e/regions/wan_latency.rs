@@ -145,7 +145,7 @@ async fn writes_are_pipelined_and_reads_take_at_most_one_round_trip() {
     let seed = scale::seed("wan latency");
     // `read_leases` covers followers that read locally.
     let settings = vec![("reads.lease", "\"leader\"".to_owned())];
-    let options = Options { profile: "wan", meshed: true, round_trip: ROUND_TRIP, settings, ..Options::default() };
+    let options = Options { meshed: true, round_trip: ROUND_TRIP, settings, ..Options::default() };
     let cluster = Cluster::start(3, options).await;
     let image = Image::new(seed, &[1000; 10]);
     cluster.at(0).push_image("wide/app", "v1", &image).await.expect("a push over long round trips");

@@ -9,7 +9,7 @@ use tests::content::{Content, PIECE_BYTES};
 use tests::image::Blob;
 use tests::operator::Operator;
 use tests::registry::{Registry, RegistryError};
-use tests::scale;
+use tests::{heap, scale};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -22,24 +22,22 @@ const CONCURRENT_UPLOADS: u64 = 64;
 /// Each upload that streams from the disk has a buffer of about this size. See `docs/operating/sizing.md`.
 const UPLOAD_BUFFER_BYTES: u64 = 1 << 20;
 
-/// Resets the peak RSS of each node and returns its current RSS without the program's code.
-fn baseline_rss(cluster: &Cluster) -> Vec<u64> {
-    let measure = |region: &tests::cluster::Region| {
-        region.process().reset_peak();
-        region.process().resident().saturating_sub(region.process().resident_code())
-    };
-    cluster.regions.iter().map(measure).collect()
+/// The bytes that each node has allocated. Also resets their peaks.
+async fn idle_bytes(cluster: &Cluster) -> Vec<u64> {
+    let mut idle = Vec::new();
+    for region in &cluster.regions {
+        idle.push(heap::usage(region.process()).await.bytes);
+    }
+    idle
 }
 
-/// Each node's peak RSS above `idle`, in bytes. Code that was paged in does not count: it depends on the build profile,
-/// and the kernel can drop it.
-fn rss_growth(cluster: &Cluster, idle: &[u64], label: &str) -> Vec<u64> {
+/// Each node's peak of allocated bytes above `idle`.
+async fn heap_growth(cluster: &Cluster, idle: &[u64], label: &str) -> Vec<u64> {
     let mut rises = Vec::new();
     for (region, idle) in cluster.regions.iter().zip(idle) {
-        let peak = region.process().peak().saturating_sub(region.process().resident_code());
-        let rise = peak.saturating_sub(*idle);
+        let peak = heap::usage(region.process()).await.peak_bytes;
         println!("{label}: {} idle {:.1} MiB, peak {:.1} MiB", region.name, *idle as f64 / MIB, peak as f64 / MIB);
-        rises.push(rise);
+        rises.push(peak.saturating_sub(*idle));
     }
     rises
 }
@@ -54,25 +52,29 @@ fn assert_below(max: u64, rises: &[u64], label: &str) {
     }
 }
 
+fn options() -> Options {
+    Options { counts_heap: true, ..Options::default() }
+}
+
 fn wan_options() -> Options {
-    Options { profile: "wan", meshed: true, round_trip: Duration::from_millis(50), ..Options::default() }
+    Options { meshed: true, round_trip: Duration::from_millis(50), ..options() }
 }
 
 async fn measure_large_blob(options: Options, mib: u64) -> Vec<u64> {
-    let label = format!("one large blob, {}", options.profile);
+    let label = format!("one large blob, round trip {:?}", options.round_trip);
     let seed = scale::seed("bounded memory");
     let content = Content::new(seed, scale::scaled(mib, 2048) * PIECE_BYTES);
     let cluster = Cluster::start(3, options).await;
-    // Warm up, because the first blob pages in code and fills caches.
+    // Warm up, because the first blob fills caches.
     let first = Content::new(seed + 1, 2 * PIECE_BYTES);
     cluster.at(0).push_blob("team/app", &Blob::Generated(first)).await.expect("the blob is accepted");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
-    let idle = baseline_rss(&cluster);
+    let idle = idle_bytes(&cluster).await;
     let pushed = cluster.at(0).push_blob("team/app", &Blob::Generated(content.clone())).await;
     pushed.expect("the large blob is accepted");
     cluster.await_empty_backlog(Duration::from_secs(600)).await;
     cluster.at(2).pull_blob("team/app", content.digest(), content.len()).await.expect("the blob is intact");
-    let rises = rss_growth(&cluster, &idle, &label);
+    let rises = heap_growth(&cluster, &idle, &label).await;
     cluster.finish().await;
     rises
 }
@@ -80,11 +82,11 @@ async fn measure_large_blob(options: Options, mib: u64) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn large_blob_on_lan() {
-    assert_bounded(&measure_large_blob(Options::default(), 160).await, "lan");
+    assert_bounded(&measure_large_blob(options(), 160).await, "lan");
 }
 
 async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
-    let label = format!("64 uploads, {}", options.profile);
+    let label = format!("64 uploads, round trip {:?}", options.round_trip);
     let seed = scale::seed("bounded memory uploads");
     let len = scale::scaled(mib, 32) * PIECE_BYTES + 17;
     let cluster = Cluster::start(3, options).await;
@@ -94,7 +96,7 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
         .await
         .expect("the warm-up blob is accepted");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
-    let idle = baseline_rss(&cluster);
+    let idle = idle_bytes(&cluster).await;
     let mut uploads = JoinSet::new();
     for number in 0..CONCURRENT_UPLOADS {
         let registry = cluster.at(0);
@@ -108,7 +110,7 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
         }
     }
     cluster.await_empty_backlog(Duration::from_secs(600)).await;
-    let rises = rss_growth(&cluster, &idle, &label);
+    let rises = heap_growth(&cluster, &idle, &label).await;
     cluster.finish().await;
     rises
 }
@@ -117,7 +119,7 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
 #[ignore = "runs by area"]
 async fn concurrent_uploads_on_lan() {
     // The uploads together are twice the bound.
-    let rises = measure_concurrent_uploads(Options::default(), 4).await;
+    let rises = measure_concurrent_uploads(options(), 4).await;
     let max = scale::ABOVE_IDLE_BYTES_MAX + CONCURRENT_UPLOADS * UPLOAD_BUFFER_BYTES;
     assert_below(max, &rises, "64 concurrent uploads");
 }
@@ -136,14 +138,14 @@ async fn fetch_through_with_slow_reader() {
     let seed = scale::seed("bounded memory slow");
     let content = Content::new(seed, scale::scaled(120, 512) * PIECE_BYTES);
     let read_mib = scale::scaled(5, 60);
-    let cluster = Cluster::start(3, Options::default()).await;
+    let cluster = Cluster::start(3, options()).await;
     cluster
         .at(0)
         .push_blob("team/app", &Blob::Generated(Content::new(seed + 1, PIECE_BYTES)))
         .await
         .expect("the warm-up blob is accepted");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
-    let idle = baseline_rss(&cluster);
+    let idle = idle_bytes(&cluster).await;
     cluster.at(0).push_blob("team/app", &Blob::Generated(content.clone())).await.expect("the large blob is accepted");
     let client = Client::new(cluster.regions[2].http.to_string());
     let request = HttpRequest::new(Method::GET, format!("/v2/team/app/blobs/{}", content.digest()));
@@ -158,7 +160,7 @@ async fn fetch_through_with_slow_reader() {
         tokio::time::sleep_until(started + Duration::from_micros(received)).await;
     }
     cluster.await_empty_backlog(Duration::from_secs(600)).await;
-    assert_bounded(&rss_growth(&cluster, &idle, "slow reader"), "a slow reader of a fetch-through");
+    assert_bounded(&heap_growth(&cluster, &idle, "slow reader").await, "a slow reader of a fetch-through");
     drop(open);
     cluster.finish().await;
 }
@@ -179,8 +181,7 @@ async fn uploads_forwarded_over_slow_link() {
     let seed = scale::seed("bounded memory passed on");
     // The link alone needs 16 s of the default response deadline of 19 s.
     let settings = vec![("writes.response_max", tests::config::quoted("5min"))];
-    // `lan` discards a heartbeat after 100 ms, which a busy machine exceeds. `auto` is the product's default.
-    let mut cluster = Cluster::start(3, Options { profile: "auto", settings, ..Options::meshed() }).await;
+    let mut cluster = Cluster::start(3, Options { meshed: true, settings, ..options() }).await;
     // Streams to other regions have windows of their own, which `concurrent_uploads_on_wan` checks.
     Operator(cluster.regions[0].endpoint()).run("policy set team --durability local").await;
     for region in 0..2 {
@@ -191,7 +192,7 @@ async fn uploads_forwarded_over_slow_link() {
     // Limit each connection to the owner to a sixteenth of the total upload size per second.
     cluster.mesh.as_mut().expect("meshed").throttle(0, 8 * PIECE_BYTES);
     let waiting = cluster.at(0).start_upload("team/app").await.expect("an idle session opens");
-    let idle = baseline_rss(&cluster);
+    let idle = idle_bytes(&cluster).await;
     let mut uploads = JoinSet::new();
     for number in 0..16 {
         let content = Content::new(seed + 2 + number, scale::scaled(8, 32) * PIECE_BYTES + 17);
@@ -209,7 +210,7 @@ async fn uploads_forwarded_over_slow_link() {
     }
     println!("{status_requests} status requests completed during the uploads");
     assert!(status_requests > 1, "too few status requests overlapped the uploads");
-    let rises = rss_growth(&cluster, &idle, "16 forwarded uploads");
+    let rises = heap_growth(&cluster, &idle, "16 forwarded uploads").await;
     // On a busy machine, the owner stores the bodies more slowly than its link delivers them.
     assert_below(scale::ABOVE_IDLE_BYTES_MAX + LINK_RECEIVED_BYTES_MAX, &rises[..1], "the owner of 16 uploads");
     assert_bounded(&rises[1..], "16 uploads forwarded over a slow link");

@@ -61,7 +61,6 @@ async fn pulls_by_digest_and_ranges_of_a_layer_keep_an_image_but_copies_do_not()
     let (_, warnings) = cli.exit_code_and_errors("policy set team --retention last=1,untagged=7d --dry-run").await;
     assert!(warnings.contains("clients have used in the last 7 days: team/app:lazy\n"), "{warnings}");
 
-    cli.run("policy set team --retention pulled=5s,untagged=5s --yes").await;
     let get = |path: String| HttpRequest::new(Method::GET, format!("/v2/{APP}/{path}"));
     let clients = async || {
         registry.manifest(APP, &old.manifest.digest).await.unwrap();
@@ -69,6 +68,9 @@ async fn pulls_by_digest_and_ranges_of_a_layer_keep_an_image_but_copies_do_not()
         registry.expect(range, StatusCode::PARTIAL_CONTENT).await.unwrap();
         registry.send(get("manifests/v1".to_owned()).header("longshore-copy", "1")).await.unwrap();
     };
+    // The uses must precede the rule, because a slow machine may have let the pushes expire.
+    clients().await;
+    cli.run("policy set team --retention pulled=15s,untagged=15s --yes").await;
     await_deletion(&cli, &format!("{APP}@{}", copied.manifest.digest), clients).await;
     registry.pull_image(APP, "lazy", &lazy).await.unwrap();
     registry.pull_image(APP, &old.manifest.digest, &old).await.unwrap();

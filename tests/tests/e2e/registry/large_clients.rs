@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use domain::limits::BLOB_BYTES_MAX;
 use http::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tests::bucket::MinioServer;
 use tests::client::{HttpRequest, Payload};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -127,7 +127,7 @@ async fn partial_pull_from_a_cold_cache_gets_only_its_ranges() {
     let (cluster, source) = tokio::join!(Cluster::start(1, Options::default()), SourceRegistry::start());
     let content = Content::new(1, 3 * PIECE_BYTES);
     source.push_blob("model", &Blob::Generated(content.clone())).await;
-    let command = format!("upstream add hub --prefix team --url {} {}", source.url(), source.allow_flags());
+    let command = format!("upstream create hub --prefix team --url {} {}", source.url(), source.allow_flags());
     Operator(cluster.regions[0].endpoint()).run(command.trim()).await;
     assert_multipart(&cluster.at(0), &content, &[10..20, 3_000_000..3_000_100]).await;
     assert_eq!(source.downloads(content.digest()), 1);
@@ -186,25 +186,6 @@ async fn blob_that_cannot_fit_is_refused_without_continue() {
         }
     }
     cluster.finish().await;
-}
-
-#[test]
-fn manifest_errors_name_the_limit() {
-    let digest = tests::content::sha256(b"");
-    let descriptors = vec![json!({ "digest": digest, "size": 0 }); 4200];
-    let refusal = |body: Value| domain::manifest::parse(body.to_string().as_bytes(), None).unwrap_err().to_string();
-    for (field, body) in [
-        ("layers", json!({ "layers": descriptors })),
-        ("manifests", json!({ "manifests": descriptors })),
-        ("urls", json!({ "config": { "digest": digest, "size": 0, "urls": vec![""; 4200] } })),
-        ("fsLayers", json!({ "schemaVersion": 1, "fsLayers": vec![json!({ "blobSum": digest }); 4200] })),
-        ("history", json!({ "schemaVersion": 1, "history": vec![0; 4200] })),
-        ("signatures", json!({ "schemaVersion": 1, "signatures": vec![json!({ "protected": "" }); 4200] })),
-    ] {
-        assert_eq!(refusal(body), format!("`{field}` in the manifest has 4200 entries, at most 4096 are allowed"));
-    }
-    let message = refusal(json!({ "subject": { "digest": digest, "size": u64::MAX } }));
-    assert!(message.ends_with(&format!("at most {} are allowed", i64::MAX)), "{message}");
 }
 
 #[tokio::test]

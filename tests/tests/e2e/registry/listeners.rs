@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tests::binaries;
 use tests::client::{Client, HttpRequest, SendError};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::content::Content;
 use tests::image::Blob;
 use tests::metrics::metric;
@@ -21,12 +22,13 @@ const CONNECTIONS_MAX: usize = 3;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn listeners_log_requests_limit_connections_and_drain() {
-    let settings =
-        vec![("http.connections_max", CONNECTIONS_MAX.to_string()), ("shutdown.lame_duck_ms", "10000".to_owned())];
-    let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
+    let settings = vec![("http.connections_max", CONNECTIONS_MAX.to_string()), ("shutdown.lame_duck", quoted("1h"))];
+    let mut cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
     check_access_log(&cluster).await;
     check_metrics_at_connection_limit(&cluster).await;
     check_lame_duck(&cluster).await;
+    // The lame-duck period outlasts the test, so that no request can miss it. `rolling_restarts` waits for its end.
+    cluster.kill(0);
     cluster.finish().await;
 }
 

@@ -161,8 +161,7 @@ async fn rollout_from_a_bucket_shares_its_downloads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn rollout_in_a_region_without_the_blobs_fetches_them_once() {
-    // With this profile's timeouts, a busy machine causes no election.
-    let testbed = start(Origin::OtherRegion, Options { profile: "wan", ..Options::default() }).await;
+    let testbed = start(Origin::OtherRegion, Options::default()).await;
     assert_pulls_share_downloads(&testbed, 1..=1).await;
     assert_pushes_succeed(&testbed, Pace::Unlimited).await;
     testbed.finish().await;

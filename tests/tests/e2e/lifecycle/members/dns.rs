@@ -36,10 +36,9 @@ struct Endpoint {
 
 /// A stopping node serves until DNS answers have expired. The long timeouts keep a busy machine from failing a request.
 fn options() -> Options {
-    let keys = ["shutdown.resolvers_ms_max", "reads.strict_wait_ms_max", "reads.failover_wait_ms_max"];
+    let keys = ["shutdown.resolvers_max", "reads.strict_wait_max", "reads.failover_wait_max"];
     Options {
         layout: [&PARIS[..2], &VIRGINIA[..2]].concat(),
-        profile: "wan",
         settings: keys.map(|key| (key, quoted("30s"))).to_vec(),
         allowed: REMOVAL_LOG_CODES.to_vec(),
         ..Options::default()

@@ -34,7 +34,7 @@ async fn suspensions(cluster: &Cluster, index: usize) -> u64 {
 #[ignore = "runs by area"]
 async fn writes_wait_only_for_serving_members_and_only_once() {
     let layout = [&PARIS[..2], &VIRGINIA[..2]].concat();
-    let options = Options { layout, profile: "wan", durability: "local", ..Options::default() };
+    let options = Options { layout, durability: "local", ..Options::default() };
     let mut cluster = Cluster::start_with_spare(3, 1, options).await;
     cluster.make_leader(LEADER).await;
     check_backfilling_member_has_no_lease(&mut cluster).await;

@@ -27,7 +27,7 @@ const OBSERVATION: Duration = Duration::from_secs(3);
 
 fn options() -> Options {
     let layout = [&PARIS[..2], &VIRGINIA[..]].concat();
-    Options { layout, profile: "wan", round_trip: Duration::from_millis(80), ..Options::meshed() }
+    Options { layout, round_trip: Duration::from_millis(80), ..Options::meshed() }
 }
 
 async fn regions_are_the_unit_of_replication(options: Options) {
@@ -87,7 +87,7 @@ async fn assert_enters_once(cluster: &Cluster, repository: &str, first_seed: u64
 
 async fn check_cached_blob_enters_once(cluster: &Cluster) {
     let source = SourceRegistry::start().await;
-    let add = format!("upstream add hub --url {} {} --timeout 10s --via paris", source.url(), source.allow_flags());
+    let add = format!("upstream create hub --url {} {} --timeout 10s --via paris", source.url(), source.allow_flags());
     operator(cluster, NEAR).run(&add).await;
     let publish = async |tag: &str, image: &Image| source.push_image("app", tag, image).await;
     assert_enters_once(cluster, "hub/app", 400, publish).await;

@@ -7,7 +7,7 @@ use tests::metrics::metric;
 use tests::wait;
 use tokio::time::Instant;
 
-use super::{HELD, TAG, await_lease, count, move_tag, options, read_tag, strict};
+use super::{HELD, TAG, await_lease, count, move_tag, read_tag, strict};
 
 const LEADER: usize = 0;
 const HOLDER: usize = 2;
@@ -39,7 +39,7 @@ fn assert_suspended_from_first_write(counts: &[u64]) {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn killed_holder_delays_writes_once() {
-    let mut cluster = start(options()).await;
+    let mut cluster = start(Options::default()).await;
     let mut counts = Vec::new();
     cluster.kill(HOLDER);
     for number in 1..=3 {
@@ -54,7 +54,7 @@ async fn killed_holder_delays_writes_once() {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn flapping_holder_delays_writes_once() {
-    let cluster = start(options()).await;
+    let cluster = start(Options::default()).await;
     let (holder, mut counts) = (&cluster.regions[HOLDER], Vec::new());
     for number in 1..=3 {
         holder.process().pause();
@@ -73,7 +73,7 @@ async fn flapping_holder_delays_writes_once() {
 async fn partitioned_holder_stops_answering_before_a_write_succeeds() {
     let short = || "\"300ms\"".to_owned();
     let last_region_settings = vec![("reads.strict_wait_max", short()), ("reads.failover_wait_max", short())];
-    let cluster = start(Options { last_region_settings, meshed: true, ..options() }).await;
+    let cluster = start(Options { last_region_settings, meshed: true, ..Options::default() }).await;
     cluster.partition(HOLDER);
     let (digest, holder) = (move_tag(&cluster, LEADER, 1).await, cluster.at(HOLDER));
     let (refused, missing, stale) = tokio::join!(
@@ -110,7 +110,7 @@ async fn await_holder_state(cluster: &Cluster, states: &[&'static str]) -> &'sta
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn holder_returns_its_lease_on_sigterm() {
-    let mut cluster = start(options()).await;
+    let mut cluster = start(Options::default()).await;
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for number in 1.. {
         await_holder_state(&cluster, &["held"]).await;

@@ -11,7 +11,7 @@ use tests::operator::Operator;
 use tests::source_registry::SourceRegistry;
 use tests::wait;
 
-use super::{LEASED_READS, TAG, await_lease, count, move_tag, options, push_app, read, read_tag, repository_reads};
+use super::{LEASED_READS, TAG, await_lease, count, move_tag, push_app, read, read_tag, repository_reads};
 
 const LEADER: usize = 0;
 const NEAR: usize = 1;
@@ -19,7 +19,7 @@ const FAR: usize = 2;
 
 /// The leader and the near follower are a majority, so only its lease makes writes wait for the far one.
 async fn start() -> (Cluster, Client, Image) {
-    let cluster = Cluster::start(3, Options { meshed: true, ..options() }).await;
+    let cluster = Cluster::start(3, Options { meshed: true, ..Options::default() }).await;
     let image = push_app(&cluster).await;
     let mesh = cluster.mesh.as_ref().expect("a mesh");
     mesh.delay(LEADER, FAR, Duration::from_millis(80));
@@ -152,12 +152,12 @@ async fn reads_are_routed_by_the_latest_upstream_settings(cluster: &Cluster, far
     // The far region learns of a commit later than the command takes to exit.
     cluster.mesh.as_ref().expect("a mesh").delay(LEADER, FAR, Duration::from_millis(250));
     let operator = Operator(cluster.regions[LEADER].endpoint());
-    let add = format!("upstream add hub --replace --url {} {} --timeout 10s", source.url(), source.allow_flags());
+    let add = format!("upstream create hub --replace --url {} {} --timeout 10s", source.url(), source.allow_flags());
     operator.run(&add).await;
     let mirrored = read(far, Method::GET, &format!("{TAG}?ns=hub")).await;
     assert_eq!(mirrored.header("docker-content-digest"), remote.manifest.digest, "the local `app` is another image");
     for path in ["/v2/hub/app/manifests/v1", "/v2/hub/app/tags/list"] {
-        for (filter, status) in [(" --deny app", 404), ("", 200)] {
+        for (filter, status) in [(" --exclude app", 404), ("", 200)] {
             operator.run(&format!("{add}{filter}")).await;
             assert_eq!(read(far, Method::GET, path).await.status, status, "{path} after `{filter}`");
         }

@@ -1,11 +1,11 @@
 //! Leadership transfers while a lease holder is frozen or suspended.
 
-use tests::cluster::{Cluster, Region, WAIT_TIMEOUT};
+use tests::cluster::{Cluster, Options, Region, WAIT_TIMEOUT};
 use tests::leases::{await_lease_state, lease_of};
 use tests::wait;
 use tokio::time::Instant;
 
-use super::{move_tag, options, read_tag};
+use super::{move_tag, read_tag};
 
 /// The other two regions take turns as the leader.
 const HOLDER: usize = 2;
@@ -25,7 +25,7 @@ async fn freeze_holder(cluster: &Cluster, leader: usize) -> &Region {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn reads_after_a_transfer_do_not_wait_for_a_frozen_holder() {
-    let cluster = Cluster::start(3, options()).await;
+    let cluster = Cluster::start(3, Options::default()).await;
     let digest = move_tag(&cluster, 0, 1).await;
     let (leader, successor) = (&cluster.regions[0], &cluster.regions[1]);
     let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
@@ -54,7 +54,7 @@ async fn reads_after_a_transfer_do_not_wait_for_a_frozen_holder() {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn failed_holder_gets_no_leadership_and_transfers_do_not_lengthen_its_suspension() {
-    let cluster = Cluster::start(3, options()).await;
+    let cluster = Cluster::start(3, Options::default()).await;
     let leader = &cluster.regions[0];
     let holder = freeze_holder(&cluster, 0).await;
     let term = leader.status().await.expect("a status").term;

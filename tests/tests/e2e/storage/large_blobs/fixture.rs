@@ -65,7 +65,7 @@ impl Fixture {
         } else {
             Some(MinioServer::start_or_skip(directory.path(), names)?)
         };
-        let mut options = Options { profile: "auto", ..Options::meshed() };
+        let mut options = Options::meshed();
         let mut bucket_links = Vec::new();
         let mut disks = Vec::new();
         for name in names {
