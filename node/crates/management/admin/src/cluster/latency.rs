@@ -132,3 +132,25 @@ pub fn state_name(state: LeaseState) -> &'static str {
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use kv::database::Database;
+
+    use super::*;
+    use crate::policies::policy::tests::new_cluster;
+
+    #[test]
+    fn refused_changes_say_why() {
+        let database = Database::in_memory(&[state::TABLE]).unwrap();
+        let view = new_cluster(&database);
+        for (change, expected) in [
+            (Change::ExcludeRegion("oslo".to_owned()), "no region `oslo`"),
+            (Change::PinLeader("oslo".to_owned()), "no region `oslo`"),
+            (Change::FixedRoundTripMs(1001), "limit of 1000 ms"),
+        ] {
+            let error = parse_change(&view, Some(change)).unwrap_err();
+            assert!(error.message.contains(expected), "{error}");
+        }
+    }
+}

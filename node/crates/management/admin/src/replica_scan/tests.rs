@@ -126,8 +126,8 @@ fn scan_all(fixture: &Fixture) -> Vec<LeaveResponse> {
     }
 }
 
-#[test]
-fn batched_scan_counts_every_replica() {
+#[tokio::test(start_paused = true)]
+async fn batched_scan_counts_every_replica() {
     let fixture = fixture_with_blobs(1_100);
     let batches = scan_all(&fixture);
     let copies: Vec<u64> = batches.iter().map(|batch| batch.copies).filter(|copies| *copies > 0).collect();
@@ -149,8 +149,8 @@ fn empty_region_needs_one_batch() {
     assert!(decode_cursor::<Cursor>(b"nonsense").is_err());
 }
 
-#[test]
-fn blob_that_siblings_share_counts_once() {
+#[tokio::test(start_paused = true)]
+async fn blob_that_siblings_share_counts_once() {
     let mut fixture = fixture_with_blobs(3);
     fixture.join("paris", "paris-2");
     fixture.fill(MemberId(2), StoreId([8; 16]), 5);
