@@ -39,6 +39,8 @@ pub struct HealthSnapshot {
     pub has_serving_peer: bool,
     /// The cause and the remedy, if the node's state has gone backwards.
     pub outdated: Option<String>,
+    /// Why the cluster takes no writes until its upgrade is complete, and the remedy.
+    pub upgrade_problem: Option<String>,
     /// The node is a clone, or a restored cluster has taken its place.
     pub is_superseded: bool,
     /// The node has created the cluster, but not its first account and settings yet.
@@ -185,6 +187,7 @@ impl HealthSnapshot {
             services.checks.are_pushes_blocked.load(Ordering::Relaxed) && services.availability.is_root_blocked();
         self.best_alternative = *services.checks.best_alternative.lock();
         self.outdated = services.metadata.outdated_problem();
+        self.upgrade_problem = services.metadata.upgrade_problem();
         self.is_superseded = matches!(
             services.metadata.outdated(),
             Some(Outdated::Superseded { .. } | Outdated::StoreTaken | Outdated::Duplicate { .. })
@@ -312,6 +315,8 @@ impl HealthSnapshot {
             Some(ProblemCode::NodeRemoved.with("the queried node has left the cluster"))
         } else if self.outdated.is_some() {
             Some(ProblemCode::StateOutdated.with("the queried node's metadata is outdated"))
+        } else if let Some(reason) = &self.upgrade_problem {
+            Some(ProblemCode::UpgradeIncomplete.with(reason.as_str()))
         } else if self.cannot_call_leader() {
             Some(ProblemCode::LeaderUnreachable.with("the queried node cannot connect to the leader"))
         } else if self.leader_link.is_log_stalled() {
@@ -403,6 +408,9 @@ impl HealthSnapshot {
         }
         if let Some(reason) = &self.diverged_without_majority {
             list.push(ProblemCode::NoStateMajority.with(format!("pushes unavailable: {reason}")));
+        }
+        if let Some(reason) = &self.upgrade_problem {
+            list.push(ProblemCode::UpgradeIncomplete.with(format!("pushes unavailable: {reason}")));
         }
         if self.state_corrupt {
             let source = if self.is_named { "node" } else { "region" };

@@ -77,6 +77,19 @@ fn lost_quorum_blocks_only_pushes() {
 }
 
 #[test]
+fn incomplete_upgrade_blocks_only_pushes_and_precedes_lost_quorum() {
+    for has_quorum in [true, false] {
+        let upgrade_problem = Some("start tokyo".to_owned());
+        let health = HealthSnapshot { upgrade_problem, ..member(MemberState::Ready, has_quorum) };
+        assert!(health.readiness(Traffic::Pull).ready);
+        let push = health.readiness(Traffic::Push);
+        assert!(!push.ready);
+        assert_eq!(push.degraded[0], ProblemCode::UpgradeIncomplete.with("pushes unavailable: start tokyo"));
+        assert_eq!(health.write_blocker(has_quorum), Some(ProblemCode::UpgradeIncomplete.with("start tokyo")));
+    }
+}
+
+#[test]
 fn expired_permissions_block_pulls() {
     let health = HealthSnapshot { has_expired_permissions: true, ..member(MemberState::Ready, false) };
     let pull = health.readiness(Traffic::Pull);
