@@ -1,12 +1,15 @@
 //! Layer 1: mimalloc, tuned to keep resident memory low.
 
+mod counting;
+
 use std::ffi::c_long;
 
 use libmimalloc_sys::{
     mi_collect, mi_option_arena_purge_mult, mi_option_page_full_retain, mi_option_page_reclaim_on_free,
     mi_option_purge_delay, mi_option_set_default, mi_option_t,
 };
-pub use mimalloc::MiMalloc;
+
+pub use self::counting::{Allocator, HeapUsage, start_counting, take_heap_usage};
 
 const DEFAULTS: [(mi_option_t, c_long); 4] = [
     // In milliseconds. Lets multi-megabyte manifest buffers be reused instead of being mapped again for each request.

@@ -1,6 +1,7 @@
 //! Tests of the manifest parser.
 
 use proptest::prelude::*;
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -273,4 +274,22 @@ proptest! {
     fn arbitrary_header_never_panics(header in "\\PC{0,60}") {
         let _ = read(&image("", "[]"), &header);
     }
+}
+
+#[test]
+fn errors_name_the_limit() {
+    let descriptors = vec![json!({ "digest": A, "size": 0 }); 4200];
+    let refusal = |body: Value| parse(body.to_string().as_bytes(), None).unwrap_err().to_string();
+    for (field, body) in [
+        ("layers", json!({ "layers": descriptors })),
+        ("manifests", json!({ "manifests": descriptors })),
+        ("urls", json!({ "config": { "digest": A, "size": 0, "urls": vec![""; 4200] } })),
+        ("fsLayers", json!({ "schemaVersion": 1, "fsLayers": vec![json!({ "blobSum": A }); 4200] })),
+        ("history", json!({ "schemaVersion": 1, "history": vec![0; 4200] })),
+        ("signatures", json!({ "schemaVersion": 1, "signatures": vec![json!({ "protected": "" }); 4200] })),
+    ] {
+        assert_eq!(refusal(body), format!("`{field}` in the manifest has 4200 entries, at most 4096 are allowed"));
+    }
+    let message = refusal(json!({ "subject": { "digest": A, "size": u64::MAX } }));
+    assert!(message.ends_with(&format!("at most {} are allowed", i64::MAX)), "{message}");
 }
