@@ -8,7 +8,7 @@ use upstream::{HistoryCheck, parse_feed_page};
 const NAMESPACE: &str = "payments/";
 
 pub fn check(bytes: &[u8]) {
-    let Some(page) = parse_feed_page(bytes, NAMESPACE, None, None) else { return };
+    let Some(page) = parse_feed_page(bytes, NAMESPACE, None) else { return };
     let document: Value = serde_json::from_slice(bytes).expect("a page is JSON");
     assert!((1..=200).contains(&page.next.id.len()) && page.next.epoch.len() <= 200);
     assert!(page.unlisted_reason.len() <= 303 && !page.unlisted_reason.contains(is_unprintable));
@@ -22,11 +22,11 @@ pub fn check(bytes: &[u8]) {
 
     let Some(HistoryCheck::Continues(mut seen)) = page.history else { return };
     assert_eq!(seen.event.parse::<Watermark>().map(|event| event.to_string()), Ok(seen.event.clone()));
-    if let Some(earlier) = seen.position().revision.0.checked_sub(1) {
-        let reverted = parse_feed_page(bytes, NAMESPACE, Some(earlier), Some(&seen));
+    if document["lost"] == true {
+        let reverted = parse_feed_page(bytes, NAMESPACE, Some(&seen));
         assert_eq!(reverted.and_then(|page| page.history), Some(HistoryCheck::EventsLost));
     }
     seen.incarnation.push('0');
-    let restored = parse_feed_page(bytes, NAMESPACE, None, Some(&seen));
+    let restored = parse_feed_page(bytes, NAMESPACE, Some(&seen));
     assert_eq!(restored.and_then(|page| page.history), Some(HistoryCheck::OtherIncarnation));
 }

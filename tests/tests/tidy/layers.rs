@@ -166,7 +166,9 @@ fn crate_dependencies_follow_layers_and_allowlist() {
         for dependency in &package.dependencies {
             // An external library with the same name as a workspace crate is imported under an alias.
             let name = dependency.rename.as_deref().unwrap_or(&dependency.name);
-            if name == TEST_SUPPORT && dependency.kind == DependencyKind::Development {
+            // The in-process tests of `node` use the clients and mocks of the end-to-end harness.
+            let is_test_helper = name == TEST_SUPPORT || (package.name == "node" && name == "tests");
+            if is_test_helper && dependency.kind == DependencyKind::Development {
                 continue;
             }
             let violation = if names.contains(name) {

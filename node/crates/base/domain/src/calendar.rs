@@ -1,7 +1,12 @@
-//! Formats wall-clock timestamps.
+//! Formats and parses wall-clock timestamps.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use jiff::civil::{DateTime, datetime};
+use jiff::fmt::temporal::Pieces;
+
+/// This module uses civil times, because `jiff::Timestamp` ends before 9999-12-31, which often stands for "never".
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 /// The last millisecond of the year 9999. RFC 3339 cannot express later times, so they are shown as this one.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
@@ -12,7 +17,14 @@ pub fn format_utc(at_ms: u64) -> String {
 
 /// Formats milliseconds since the Unix epoch as in RFC 3339 §5.6: `2025-11-21T20:34:56.789Z`.
 pub fn format_rfc3339(at_ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms.min(TIME_MS_MAX))).to_string()
+    format!("{:.3}Z", EPOCH.saturating_add(Duration::from_millis(at_ms.min(TIME_MS_MAX))))
+}
+
+/// Converts an RFC 3339 time with any UTC offset to milliseconds since the Unix epoch. `None` for an earlier time.
+pub fn parse_rfc3339(text: &str) -> Option<u64> {
+    let pieces = Pieces::parse(text).ok()?;
+    let local = pieces.date().to_datetime(pieces.time()?).duration_since(EPOCH);
+    u64::try_from(local.as_millis() - i128::from(pieces.to_numeric_offset()?.seconds()) * 1000).ok()
 }
 
 #[cfg(test)]
@@ -24,5 +36,16 @@ mod tests {
         assert_eq!(format_rfc3339(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(format_utc(951_782_400_999), "2000-02-29 00:00:00");
         assert_eq!(format_rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
+    }
+
+    #[test]
+    fn offsets_and_fractions_are_honoured() {
+        assert_eq!(parse_rfc3339("1970-01-02T00:00:00.123456789Z"), Some(86_400_123));
+        assert_eq!(parse_rfc3339("1970-01-02T05:30:00+05:30"), Some(86_400_000));
+        assert_eq!(parse_rfc3339("1970-01-01T16:00:00-08:00"), Some(86_400_000));
+        assert_eq!(parse_rfc3339("9999-12-31T23:59:59.999Z"), Some(TIME_MS_MAX));
+        for invalid in ["", "yesterday", "1970-01-02", "1970-01-02T00:00:00", "0001-01-01T00:00:00Z"] {
+            assert_eq!(parse_rfc3339(invalid), None, "{invalid}");
+        }
     }
 }

@@ -3,24 +3,17 @@
 use std::borrow::Cow;
 use std::io::{self, Read};
 
+use encoding_rs::UTF_8;
+
 use crate::text::strip_bom;
 
 fn invalid(problem: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem)
 }
 
-/// Converts UTF-16 with a byte order mark to UTF-8 without one. Any other input is returned as it is.
-pub fn convert_utf16(bytes: &[u8]) -> io::Result<Cow<'_, [u8]>> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return Ok(Cow::Borrowed(bytes)),
-    };
-    let (pairs, rest) = bytes[2..].as_chunks::<2>();
-    match char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>() {
-        Ok(text) if rest.is_empty() => Ok(Cow::Owned(text.into_bytes())),
-        _ => Err(invalid("the file is not valid UTF-16".to_owned())),
-    }
+/// Decodes UTF-8, or UTF-16 with a byte order mark. The mark is removed, and invalid bytes become U+FFFD.
+pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
 /// Like [`read_text`], but keeps NUL bytes and the byte order mark of UTF-8, which may be part of an existing key.
@@ -29,11 +22,13 @@ pub fn read_verbatim(source: impl Read, kib_max: u64) -> io::Result<String> {
     if source.take(kib_max * 1024 + 1).read_to_end(&mut bytes)? as u64 > kib_max * 1024 {
         return Err(invalid(format!("the file is larger than the limit of {kib_max} KiB")));
     }
-    let utf8 = convert_utf16(&bytes)?;
-    str::from_utf8(&utf8).map(str::to_owned).map_err(|error| {
-        let line = utf8[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        invalid(format!("line {line} is not valid UTF-8"))
-    })
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        let line = 1 + text.split('\u{fffd}').next().unwrap_or_default().matches('\n').count();
+        return Err(invalid(format!("line {line} is not valid {}", encoding.name())));
+    }
+    let mark = if bytes.starts_with("\u{feff}".as_bytes()) { "\u{feff}" } else { "" };
+    Ok([mark, &text].concat())
 }
 
 /// Reads at most `kib_max` KiB of UTF-8, or of UTF-16 with a byte order mark. The mark is removed.
@@ -58,6 +53,12 @@ mod tests {
         for bytes in ["é".as_bytes(), "\u{feff}é".as_bytes(), b"\xff\xfe\xe9\0", b"\xfe\xff\0\xe9"] {
             assert_eq!(read(bytes).as_deref(), Ok("é"));
         }
+    }
+
+    #[test]
+    fn key_file_keeps_only_the_mark_of_utf8() {
+        assert_eq!(read_verbatim("\u{feff}a".as_bytes(), 1).unwrap(), "\u{feff}a");
+        assert_eq!(read_verbatim(&b"\xff\xfea\0"[..], 1).unwrap(), "a");
     }
 
     #[test]

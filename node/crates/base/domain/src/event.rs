@@ -193,7 +193,7 @@ impl FromStr for Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Watermark {
     pub position: Position,
-    /// Unknown if the event had expired, or if an older release reported it.
+    /// Unknown if the event had expired. A stored watermark may also lack it.
     pub at_ms: Option<u64>,
 }
 

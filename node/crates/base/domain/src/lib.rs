@@ -14,7 +14,7 @@
 //! image_name                               image names as people type or paste them
 //! reference, upload_id, correlation_id     manifest references, upload session ids, request ids
 //! token                                    join, enrollment and OIDC login tokens
-//! audit, event, calendar                   audit records, event types, timestamp formatting
+//! audit, event, calendar                   audit records, event types, timestamps
 //! role                                     operator roles, and the names of accounts
 //! repository, tag, region, ids             names and identifiers
 //! actor, network                           who made a change; CIDR blocks

@@ -79,10 +79,11 @@ pub fn shorten(message: &str) -> String {
     format!("{head}…{tail}")
 }
 
-/// Quotes an argument of a suggested command, if a shell would otherwise interpret it.
+/// Quotes an argument of a suggested command, if a shell would otherwise interpret it. Unprintable characters are
+/// spelled out, because a terminal acts on them even inside quotes.
 pub fn shell_word(word: &str) -> String {
-    let is_plain = word.chars().all(|char| char.is_ascii_alphanumeric() || "-_.,:/".contains(char));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    // The only error is for a NUL, which is allowed here.
+    escape(&shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default()).into_owned()
 }
 
 fn replace(text: &str, should_escape: fn(char) -> bool, escaped: fn(char) -> String) -> Cow<'_, str> {
@@ -141,6 +142,12 @@ mod tests {
         assert_eq!(escape(HOSTILE), r"é\u{1b}[2J\n\u{9b}\u{202e}\u{2028}東");
         assert_eq!(escape(&escape(HOSTILE)), escape(HOSTILE));
         assert_eq!(escape_lines("a\r\nb"), "a\\r\nb");
+    }
+
+    #[test]
+    fn shell_word_is_one_printable_word() {
+        let words = ["team/app:1", "", "$(id)", "it's", "a\n\0"].map(shell_word);
+        assert_eq!(words, ["team/app:1", "''", "'$(id)'", "\"it's\"", r"'a\n\u{0}'"]);
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! Parses the sizes and durations of config files, flags and query parameters. A number always needs a unit.
 
-use std::time::Duration;
-
 use bytesize::Unit;
+use jiff::fmt::friendly::SpanParser;
 
 use crate::text::escape;
 
 /// Longer input is rejected.
 const TEXT_BYTES_MAX: usize = 64;
+/// 30.44 days.
+const MONTH_MS: u64 = 2_630_016_000;
+/// 365.25 days.
+const YEAR_MS: u64 = 31_557_600_000;
 
 /// An invalid size or duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,35 +48,33 @@ pub fn parse_size(text: &str) -> Result<u64, Error> {
 /// Parses a duration such as `500ms`, `1h30m`, `1.5h` or `7 days` into milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
     let text = text.trim();
-    let invalid = || Error::new(text, "is not a duration; write one such as 30s, 1h30m or 7d");
-    let out_of_range = || Error::new(text, "is too long or too precise; write a whole number of ms, s, min, h or d");
-    if text.is_empty() || text.len() > TEXT_BYTES_MAX {
+    let invalid = || Error::new(text, "is not a duration; write one such as 30s, 1h30m or 7d, with whole days");
+    // jiff would also take a sign, a time of day, and `1,000s` for one second.
+    if text.len() > TEXT_BYTES_MAX || text.contains(['+', '-', ':', ',']) {
         return Err(invalid());
     }
     if text.split(|char: char| !char.is_alphabetic()).any(|unit| unit == "M") {
         return Err(Error::new(text, "is ambiguous; write `min` or `months` instead of `M`"));
     }
-    let lowercase = text.to_lowercase();
-    // humantime counts milliseconds in 64-bit nanoseconds, which overflow first.
-    if let Some(Ok(ms)) = lowercase.strip_suffix("ms").map(|number| number.trim_end().parse()) {
-        return Ok(ms);
+    if text == "0" {
+        return Ok(0);
     }
-    let mut total = Duration::ZERO;
-    // humantime reads "1 30m" as 130 minutes, and can panic when it adds terms up, so it gets one term at a time.
-    let terms = lowercase.as_bytes().chunk_by(|last, next| !last.is_ascii_alphabetic() || next.is_ascii_alphabetic());
-    for term in terms.map(String::from_utf8_lossy) {
-        let number = term.trim_end_matches(char::is_alphabetic).trim();
-        if number.parse::<f64>().is_err() {
-            return Err(invalid());
-        }
-        let duration = humantime::parse_duration(&term).map_err(|error| match error {
-            humantime::DurationError::NumberOverflow => out_of_range(),
-            _ => invalid(),
-        })?;
-        total = total.saturating_add(duration);
+    let span = SpanParser::new().parse_span(text.to_lowercase()).map_err(|_| invalid())?;
+    if span.get_microseconds() != 0 || span.get_nanoseconds() != 0 {
+        return Err(Error::new(text, "is too precise; write a whole number of ms, s, min, h or d"));
     }
-    let is_exact_ms = total.subsec_nanos().is_multiple_of(1_000_000);
-    u64::try_from(total.as_millis()).ok().filter(|_| is_exact_ms).ok_or_else(out_of_range)
+    // Each term is below 20,000 years, so the sum cannot overflow.
+    let terms = [
+        (i64::from(span.get_years()), YEAR_MS),
+        (span.get_months().into(), MONTH_MS),
+        (span.get_weeks().into(), 604_800_000),
+        (span.get_days().into(), 86_400_000),
+        (span.get_hours().into(), 3_600_000),
+        (span.get_minutes(), 60_000),
+        (span.get_seconds(), 1000),
+        (span.get_milliseconds(), 1),
+    ];
+    terms.into_iter().map(|(count, unit_ms)| Ok(u64::try_from(count).map_err(|_| invalid())? * unit_ms)).sum()
 }
 
 /// Formats bytes in decimal units with three digits, such as `41.0 MB`.
@@ -114,10 +115,11 @@ mod tests {
 
     #[test]
     fn exact_values_are_read_back() {
-        for value in [0, 1, 1500, 512 << 20, 5_400_000, 100_000_000_000, u64::MAX] {
+        for value in [0, 1, 1500, 512 << 20, 5_400_000, 100_000_000_000] {
             assert_eq!(parse_size(&exact_size(value)), Ok(value));
             assert_eq!(parse_duration_ms(&exact_duration(value)), Ok(value));
         }
+        assert_eq!(parse_size(&exact_size(u64::MAX)), Ok(u64::MAX));
         assert_eq!([exact_size(512 << 20), exact_duration(5_400_000)], ["512MiB", "90min"]);
     }
 
@@ -156,11 +158,17 @@ mod tests {
             assert_eq!(parse_duration_ms(text), Ok(604_800_000), "{text}");
         }
         assert_eq!(parse_duration_ms("0"), Ok(0));
+        assert_eq!(parse_duration_ms("0.25s"), Ok(250));
+        assert_eq!(parse_duration_ms("6months"), Ok(15_780_096_000));
+        assert_eq!(parse_duration_ms("5years"), Ok(157_788_000_000));
     }
 
     #[test]
     fn unclear_and_oversized_durations_are_refused() {
         for text in ["", "30", "s", "-1s", "1h30", "1 30m", "1,5h", "6M", "1us", "18446744073709551615s 1000ms"] {
+            assert!(parse_duration_ms(text).is_err(), "{text}");
+        }
+        for text in ["1,000s", "1:30:00", "2 days ago", "P1D", "1.5d", "30m1h", "0.5ms", "20000years"] {
             assert!(parse_duration_ms(text).is_err(), "{text}");
         }
     }
@@ -176,7 +184,10 @@ mod tests {
         fn whole_numbers_are_exact_up_to_overflow(bits: u64, shift in 0..64_u32) {
             let number = bits >> shift;
             for (unit, ms) in [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)] {
-                prop_assert_eq!(parse_duration_ms(&format!("{number}{unit}")).ok(), number.checked_mul(ms));
+                let parsed = parse_duration_ms(&format!("{number}{unit}")).ok();
+                if parsed.is_some() || number < 19_000 * YEAR_MS / ms {
+                    prop_assert_eq!(parsed, Some(number * ms));
+                }
             }
             prop_assert_eq!(parse_size(&format!("{number}MiB")).ok(), number.checked_mul(1 << 20));
         }

@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use zeroize::Zeroizing;
 
 use crate::{pem, provider};
 
@@ -52,14 +53,12 @@ impl CertificatePair {
         CertificatePair::from_pem(("the chain".into(), chain.as_bytes()), ("the given key".into(), key.as_bytes()))
     }
 
-    /// Like [`CertificatePair::parse`], but skips unusable blocks, which a chain stored by an earlier release may
-    /// contain.
+    /// Like [`CertificatePair::parse`], but accepts the damaged markers and unusable blocks of stored pairs.
     pub fn parse_stored(chain: &str, key: &str) -> Result<CertificatePair, CertificatePairError> {
-        CertificatePair::parse(chain, key).or_else(|error| {
-            let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).flatten().collect();
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok();
-            CertificatePair::from_der((PathBuf::new(), chain), (PathBuf::new(), key)).map_err(|_| error)
-        })
+        let chain = CertificateDer::pem_slice_iter(pem::repair_stored_pem(chain).as_bytes()).flatten().collect();
+        let key = Zeroizing::new(pem::repair_stored_pem(key));
+        let key = PrivateKeyDer::pem_slice_iter(key.as_bytes()).flatten().next();
+        CertificatePair::from_der(("the stored chain".into(), chain), ("the stored key".into(), key))
     }
 
     /// The paths are only used in messages.

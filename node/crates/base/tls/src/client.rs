@@ -49,7 +49,7 @@ impl Client {
         Client::from_roots(roots, protocol)
     }
 
-    /// Trusts the system's CAs, `ca_pem`, and the CAs that docker and podman trust for `host[:port]`. Blocks.
+    /// Trusts the system's CAs, a stored `ca_pem`, and the CAs that docker and podman trust for `host[:port]`. Blocks.
     pub fn for_registry(host: &str, ca_pem: &str) -> Result<Client, TrustError> {
         let under =
             |variable: &str, path: &str| Some(std::path::absolute(std::env::var_os(variable)?).ok()?.join(path));
@@ -61,9 +61,9 @@ impl Client {
         let paths = entries.flatten().flatten().map(|entry| entry.path());
         let certificates = paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
         let read = |path: PathBuf| File::open(path).and_then(|file| domain::encoding::read_text(file, 4096)).ok();
-        let pem = Vec::from_iter(certificates.filter_map(read).chain([ca_pem.to_owned()])).join("\n");
-        match pem.trim() {
-            "" => Client::system(Protocol::Http1),
+        let pem = Vec::from_iter(certificates.filter_map(read).chain([pem::repair_stored_pem(ca_pem)])).join("\n");
+        match (pem.trim(), ca_pem.trim()) {
+            ("", "") => Client::system(Protocol::Http1),
             _ => Client::trusting_and_system(pem.as_bytes(), Protocol::Http1),
         }
     }
@@ -72,9 +72,12 @@ impl Client {
         Client::from_roots(RootCertStore::empty(), Protocol::Http1)
     }
 
-    /// Trusts a PEM bundle, or the system trust store if `pem` is empty. Blocks.
+    /// Trusts a stored PEM bundle, or the system trust store if `pem` is empty. Blocks.
     pub fn trusting_or_system(pem: &str, protocol: Protocol) -> Result<Client, TrustError> {
-        if pem.is_empty() { Client::system(protocol) } else { Client::trusting(pem.as_bytes(), protocol) }
+        if pem.is_empty() {
+            return Client::system(protocol);
+        }
+        Client::trusting(pem::repair_stored_pem(pem).as_bytes(), protocol)
     }
 
     /// Trusts the system trust store. Blocks.

@@ -52,7 +52,7 @@ pub use handshake::{HandshakeFailure, classify_handshake_error};
 pub use https::{HttpsClient, HttpsError, HttpsLimits, HttpsResponse};
 pub use key::{Key, KeyError};
 pub use peer::{Caller, PeerClient, PeerCredentials, PeerServer, PeerTrust, VerifiedServer};
-pub use pem::pem_text;
+pub use pem::{pem_text, repair_stored_pem};
 pub use protocol::Protocol;
 pub use seal::ClusterKey;
 pub use self_signed::{SelfSignedCertificate, generate_self_signed};

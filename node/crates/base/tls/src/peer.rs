@@ -60,7 +60,7 @@ pub struct Caller {
 /// The ALPN id of HTTP/2 on a connection for transfers, which a node keeps away from the threads that run Raft.
 const TRANSFER_PROTOCOL: &[u8] = b"longshore-transfer";
 
-/// An older release chooses plain HTTP/2.
+/// Other connections choose plain HTTP/2.
 fn transfer_protocols() -> Vec<Vec<u8>> {
     vec![TRANSFER_PROTOCOL.to_vec(), Protocol::Http2.alpn_id().to_vec()]
 }

@@ -1,6 +1,6 @@
-//! Parses PEM files (RFC 7468), tolerating the changes that editors, shells and `cat` make. Errors and warnings
-//! identify the block at fault.
+//! Parses PEM files (RFC 7468). Errors and warnings identify the block at fault.
 
+use domain::encoding::decode_lossy;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -20,7 +20,8 @@ pub(crate) struct PemContents<T> {
 struct Block {
     label: String,
     line: usize,
-    body: Zeroizing<String>,
+    /// With both markers.
+    text: Zeroizing<String>,
 }
 
 impl Block {
@@ -28,47 +29,37 @@ impl Block {
         format!("the {} block at line {} {problem}", self.label, self.line)
     }
 
-    fn decode<T: PemObject>(&self, label: &str) -> Result<T, String> {
-        let clean = Zeroizing::new(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", *self.body));
-        T::from_pem_slice(clean.as_bytes()).map_err(|_| self.describe("is not valid base64; copy it again"))
+    fn decode<T: PemObject>(&self) -> Result<T, String> {
+        T::from_pem_slice(self.text.as_bytes()).map_err(|_| self.describe("is not valid base64; copy it again"))
     }
 }
 
-/// The ASCII text of a PEM file, with line feeds.
-///
-/// Dropping all other bytes removes byte order marks wherever they are, and decodes UTF-16.
+/// The text of a PEM file, with line feeds. Its comments may be in a legacy encoding.
 pub fn pem_text(bytes: &[u8]) -> String {
-    let ascii = bytes.iter().filter(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-    let text = Zeroizing::new(ascii.copied().map(char::from).collect::<String>());
-    Zeroizing::new(text.replace("\r\n", "\n")).replace('\r', "\n")
+    Zeroizing::new(decode_lossy(bytes).replace("\r\n", "\n")).replace('\r', "\n")
 }
 
-/// Splits a file into blocks. Text between them is a comment, and so is a line that starts with `#`.
+/// Lists the blocks of a file. The library would skip one with a damaged marker, and so shorten a chain unnoticed.
 fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
     if bytes.len() > BYTES_MAX {
         return Err(format!("it is larger than {} MiB, the limit for a PEM file", BYTES_MAX >> 20));
     }
     let text = Zeroizing::new(pem_text(bytes));
-    let (mut blocks, mut open) = (Vec::new(), None::<Block>);
-    let unterminated = |block: Block| block.describe("has no matching END line; copy it again");
-    for (line, content) in (1..).zip(text.lines()).filter(|(_, content)| !content.trim_start().starts_with('#')) {
-        // Base64 has no dashes, so this also splits markers that share a line.
-        for part in content.split("--").map(|part| part.trim_matches(['-', ' ', '\t'])) {
-            let is_marker = content.contains("--") || part.ends_with("CERTIFICATE") || part.ends_with("KEY");
-            let label = |word| part.strip_prefix(word).map(str::trim).filter(|label| is_marker && is_label(label));
-            if let Some(label) = label("BEGIN") {
-                let block = Block { label: label.to_owned(), line, body: Zeroizing::default() };
-                open.replace(block).map_or(Ok(()), |previous| Err(unterminated(previous)))?;
-            } else if let Some(label) = label("END") {
-                match open.take() {
-                    Some(block) if block.label == label => blocks.push(block),
-                    Some(block) => return Err(unterminated(block)),
-                    None => return Err(format!("END {label} at line {line} has no BEGIN line; copy the block again")),
-                }
-            } else if let Some(block) = &mut open {
-                block.body.extend(part.split_whitespace());
-            }
+    let lines = Vec::from_iter(text.lines().map(str::trim_end));
+    let mut markers = (0..lines.len()).filter(|index| resembles_marker(lines[*index]));
+    let mut blocks = Vec::new();
+    while let Some(begin) = markers.next() {
+        let line = begin + 1;
+        let label = lines[begin].strip_prefix("-----BEGIN ").and_then(|rest| rest.strip_suffix("-----"));
+        let label = label.filter(|label| is_label(label)).ok_or_else(|| {
+            format!("line {line} must be exactly `-----BEGIN LABEL-----`, without indentation; copy the block again")
+        })?;
+        let end = markers.next().unwrap_or(begin);
+        let block = Block { label: label.to_owned(), line, text: Zeroizing::new(lines[begin..=end].join("\n")) };
+        if lines[end] != format!("-----END {label}-----") {
+            return Err(block.describe("has no matching END line; put that marker on a line of its own"));
         }
+        blocks.push(block);
     }
     // An ASN.1 sequence with a long length.
     if blocks.is_empty() && matches!(bytes, [0x30, 0x81..=0x83, ..]) {
@@ -76,7 +67,34 @@ fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
             "it is binary (DER or PKCS#12); convert it to PEM with `openssl x509`, `pkey` or `pkcs12`".to_owned()
         );
     }
-    open.map_or(Ok(blocks), |block| Err(unterminated(block)))
+    Ok(blocks)
+}
+
+fn resembles_marker(line: &str) -> bool {
+    !line.trim_start().starts_with('#')
+        && ["--", "CERTIFICATE", " KEY"].iter().any(|part| line.contains(part))
+        && line.split(|char: char| !char.is_ascii_alphabetic()).any(|word| word == "BEGIN" || word == "END")
+}
+
+/// Restores the markers of PEM text that was stored with indentation, joined lines or typographic dashes, which
+/// releases up to 853f3a62 accepted. Returns only the blocks.
+pub fn repair_stored_pem(text: &str) -> String {
+    let ascii = Zeroizing::new(text.replace(|char: char| !char.is_ascii_graphic() && !char.is_ascii_whitespace(), ""));
+    let mut repaired = String::new();
+    let mut is_in_block = false;
+    for line in ascii.split(['\r', '\n']).filter(|line| !line.trim_start().starts_with('#')) {
+        for part in line.split("--").map(|part| part.trim_matches(['-', ' ', '\t'])) {
+            let is_marker = line.contains("--") || part.ends_with("CERTIFICATE") || part.ends_with("KEY");
+            let marker = ["BEGIN", "END"].into_iter().find_map(|word| Some((word, part.strip_prefix(word)?.trim())));
+            if let Some((word, label)) = marker.filter(|(_, label)| is_marker && is_label(label)) {
+                repaired.extend(["-----", word, " ", &label.replace("X509 CERTIFICATE", "CERTIFICATE"), "-----\n"]);
+                is_in_block = word == "BEGIN";
+            } else if is_in_block {
+                repaired.extend([part, "\n"]);
+            }
+        }
+    }
+    repaired
 }
 
 fn is_label(text: &str) -> bool {
@@ -88,8 +106,8 @@ pub(crate) fn certificates(bytes: &[u8]) -> Result<PemContents<Vec<CertificateDe
     let (mut value, mut warnings) = (Vec::new(), Vec::new());
     for block in blocks(bytes)? {
         match block.label.as_str() {
-            "CERTIFICATE" | "X509 CERTIFICATE" => {
-                let der: CertificateDer<'_> = block.decode("CERTIFICATE")?;
+            "CERTIFICATE" => {
+                let der: CertificateDer<'_> = block.decode()?;
                 X509Certificate::from_der(&der)
                     .map_err(|_| block.describe("is not an X.509 certificate; copy it again"))?;
                 value.push(der);
@@ -98,7 +116,9 @@ pub(crate) fn certificates(bytes: &[u8]) -> Result<PemContents<Vec<CertificateDe
             "PKCS7" | "CMS" | "PKCS #7 SIGNED DATA" => {
                 return Err(block.describe("is not supported; convert it with `openssl pkcs7 -print_certs`"));
             }
-            "TRUSTED CERTIFICATE" => return Err(block.describe("is not supported; convert it with `openssl x509`")),
+            label if label.ends_with("CERTIFICATE") => {
+                return Err(block.describe("is not supported; convert it with `openssl x509`"));
+            }
             label if label.ends_with("PRIVATE KEY") || label == "EC PARAMETERS" => {}
             _ => warnings.push(block.describe("is not used")),
         }
@@ -116,12 +136,10 @@ pub(crate) fn private_key(bytes: &[u8]) -> Result<PemContents<Option<PrivateKeyD
         match block.label.as_str() {
             // `openssl ecparam -genkey` writes parameters that the key repeats.
             "CERTIFICATE" | "EC PARAMETERS" => {}
-            label if label.starts_with("ENCRYPTED") || block.body.starts_with("Proc-Type:") => {
+            label if label.starts_with("ENCRYPTED") || block.text.contains("Proc-Type:") => {
                 warnings.push(block.describe("is encrypted; remove the passphrase with `openssl pkey`"));
             }
-            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if value.is_none() => {
-                value = Some(block.decode(&block.label)?)
-            }
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if value.is_none() => value = Some(block.decode()?),
             _ => warnings.push(block.describe("is not used")),
         }
     }
@@ -171,27 +189,47 @@ mod tests {
     }
 
     #[test]
-    fn edited_and_concatenated_files_are_read_whole() {
+    fn ordinary_files_are_read_whole() {
         let (leaf, issuer) = (generate(), generate());
-        let clean = CertificatePair::parse(&format!("{}{}", leaf.certificate, issuer.certificate), &leaf.key).unwrap();
+        let chain = leaf.certificate + &issuer.certificate;
+        let clean = CertificatePair::parse(&chain, &leaf.key).unwrap();
         assert_eq!(clean.certified.cert.len(), 2);
-        let edits: [fn(&str) -> String; 9] = [
+        let edits: [fn(&str) -> String; 6] = [
             |text| format!("\u{feff}{text}"),
             |text| text.replace('\n', "\r\n"),
             |text| text.replace('\n', "\r"),
-            |text| text.replace('\n', " \n\n\t"),
+            |text| text.replace('\n', " \t\n\n"),
+            |text| text.trim_end().to_owned(),
+            |text| format!("Bag Attributes\nsubject=CN = é WEST END\n---\n# -----BEGIN CERTIFICATE-----\n{text}"),
+        ];
+        for edit in edits {
+            let pair = CertificatePair::parse(&edit(&chain), &edit(&leaf.key)).unwrap();
+            assert!(pair == clean && pair.warnings().is_empty(), "{}", edit(&chain));
+            assert_eq!(CertificatePair::parse_stored(&edit(&chain), &edit(&leaf.key)).unwrap(), clean);
+            assert_eq!(Key::from_pem(&edit(&leaf.key)).unwrap().id(), Key::from_pem(&leaf.key).unwrap().id());
+        }
+        let utf16 = Vec::from_iter(format!("\u{feff}{chain}").encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(certificates(&utf16).unwrap().value, clean.certified.cert);
+    }
+
+    #[test]
+    fn damaged_markers_are_refused_unless_they_are_stored() {
+        let (leaf, issuer) = (generate(), generate());
+        let clean = CertificatePair::parse(&format!("{}{}", leaf.certificate, issuer.certificate), &leaf.key).unwrap();
+        let edits: [fn(&str) -> String; 6] = [
+            |text| format!("\u{feff}{text}"),
+            |text| text.replace('\n', "\n\t"),
             |text| text.replace('\n', " "),
             |text| text.replace("-----", "——–"),
+            |text| text.replace("CERTIFICATE-", "X509 CERTIFICATE-"),
             |text| text.trim_end().to_owned(),
-            |text| format!("Bag Attributes\nsubject=CN = é\n---\n# -----BEGIN CERTIFICATE-----\n{text}"),
-            |text| text.chars().flat_map(|char| [char, '\0']).collect(),
         ];
         for edit in edits {
             let chain = edit(&leaf.certificate) + &edit(&issuer.certificate);
-            let pair = CertificatePair::parse(&chain, &edit(&leaf.key)).unwrap();
-            assert!(pair == clean && pair.warnings().is_empty(), "{chain}");
-            Client::trusting(edit(&issuer.certificate).as_bytes(), Protocol::Http1).unwrap();
-            assert_eq!(Key::from_pem(&edit(&leaf.key)).unwrap().id(), Key::from_pem(&leaf.key).unwrap().id());
+            let error = CertificatePair::parse(&chain, &leaf.key).unwrap_err().to_string();
+            assert!(error.contains("line "), "{error}");
+            assert_eq!(CertificatePair::parse_stored(&chain, &edit(&leaf.key)).unwrap(), clean);
+            Client::trusting_or_system(&chain, Protocol::Http1).unwrap();
         }
     }
 
@@ -204,7 +242,7 @@ mod tests {
             (block("CERTIFICATE", "AAAA"), "not an X.509 certificate"),
             (block("CERTIFICATE", "A?AA"), "not valid base64"),
             (certificate.replace("-----END CERTIFICATE-----", ""), "no matching END line"),
-            (certificate.replace("-----BEGIN CERTIFICATE-----", ""), "no BEGIN line"),
+            (certificate.replace("-----BEGIN CERTIFICATE-----", ""), "must be exactly `-----BEGIN"),
             (" ".repeat(BYTES_MAX), "larger than 4 MiB"),
         ] {
             let error = CertificatePair::parse(&(part + &certificate), &key).unwrap_err().to_string();

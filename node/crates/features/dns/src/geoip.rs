@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
 
-use domain::encoding::convert_utf16;
+use csv::{Position, ReaderBuilder, StringRecord};
+use domain::encoding::decode_lossy;
 use domain::network::address_bits;
-use domain::text::strip_bom;
 use domain::{Coordinates, Network};
 use maxminddb::{MaxMindDbError, PathElement, Reader, WithinOptions};
 
@@ -23,10 +23,8 @@ const COUNTRY_CODE_PATHS: [&[PathElement<'static>]; 4] = [
 /// Bounds iteration over a corrupt MaxMind DB file, which could yield any number of networks. Several times the size of
 /// a city-level database.
 const NETWORKS_MAX: usize = 30_000_000;
-/// No address or country code contains any of these, so a file's dialect need not be detected.
-const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// Titles, column names and Excel's `sep=` line.
-const HEADER_LINES_MAX: usize = 10;
+/// A MaxMind DB file has a NUL within this many bytes, because its search tree starts with small numbers.
+const HEAD_BYTES: usize = 64 << 10;
 /// Column names, in lower case and without punctuation. An earlier one wins, because `country` may hold names.
 const COUNTRY_COLUMNS: &str = "countrycode countryisocode isocode iso cc country code";
 const NETWORK_COLUMNS: &str = "network cidr prefix subnet range";
@@ -48,7 +46,10 @@ static COUNTRY_LOCATIONS: LazyLock<HashMap<&'static str, Coordinates>> = LazyLoc
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GeoIpError {
     /// A malformed CSV line. Line numbers start at 1.
-    #[error("line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`, or a header with those names")]
+    #[error(
+        "line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`, separated by commas; only the first \
+         line may be a header, such as `country,network` or `first,last,country`"
+    )]
     Line(usize),
     /// The file is not text, and parsing it as a MaxMind DB failed.
     #[error("the file is neither CSV nor a valid MaxMind DB: {0}")]
@@ -59,9 +60,9 @@ pub enum GeoIpError {
 
 /// Parses a database in either format. Unrecognized country codes, such as `ZZ`, map to [`Origin::Unknown`].
 pub fn parse_geoip(file: &[u8]) -> Result<PrefixMap, GeoIpError> {
-    let text = convert_utf16(file).map_err(|error| GeoIpError::Database(error.to_string()))?;
-    // Only a MaxMind DB file has NUL bytes. The ignored columns of a CSV file may be in a legacy encoding.
-    let ranges = if text.contains(&0) { parse_mmdb(file)? } else { parse_csv(&String::from_utf8_lossy(&text))? };
+    let is_binary = decode_lossy(&file[..file.len().min(HEAD_BYTES)]).contains('\0');
+    // The ignored columns of a CSV file may be in a legacy encoding.
+    let ranges = if is_binary { parse_mmdb(file)? } else { parse_csv(&decode_lossy(file))? };
     if ranges.iter().all(|range| range.origin == Origin::Unknown) {
         return Err(GeoIpError::Empty);
     }
@@ -73,47 +74,44 @@ fn country_origin(code: &str) -> Origin {
 }
 
 fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
-    let lines = text.lines().flat_map(|line| line.split('\r')).map(|line| strip_bom(line).trim_start()).zip(1..);
-    let has_content = |line: &str| !line.starts_with('#') && !fields(line).all(str::is_empty);
-    let mut lines = lines.filter(|(line, _)| has_content(line)).peekable();
+    let invalid = |position: Option<&Position>| {
+        // A record's position is before any line breaks that precede it.
+        let rest = text[position.map_or(0, Position::byte) as usize..].trim_start_matches(['\r', '\n']);
+        GeoIpError::Line(1 + text[..text.len() - rest.len()].matches('\n').count())
+    };
+    let mut ranges = Vec::new();
     let mut columns: Option<Vec<usize>> = None;
-    for _ in 0..HEADER_LINES_MAX {
-        // Before the column names, a number is more likely part of a title than an address.
-        let has_address = |line: &str| columns.is_some() && fields(line).any(|field| parse_address(field).is_some());
-        let Some((header, _)) = lines.next_if(|(line, _)| !resembles_row(line) && !has_address(line)) else { break };
-        columns = find_columns(header).or(columns);
+    for record in ReaderBuilder::new().has_headers(false).flexible(true).from_reader(text.as_bytes()).records() {
+        let record = record.map_err(|error| invalid(error.position()))?;
+        // A quote that is not closed would hide the rows after it.
+        if record.as_slice().contains(['\r', '\n']) {
+            return Err(invalid(record.position()));
+        }
+        if record.as_slice().trim().chars().next().is_none_or(|first| first == '#') {
+            continue;
+        }
+        if ranges.is_empty() && columns.is_none() {
+            columns = find_columns(&record);
+            if columns.is_some() {
+                continue;
+            }
+        }
+        let range = match &columns {
+            // In the usual order, a file can mix networks and ranges.
+            Some(columns) if !columns.iter().copied().eq(0..columns.len()) => {
+                parse_row(columns.iter().map_while(|column| record.get(*column)))
+            }
+            _ => parse_row(record.iter()),
+        };
+        ranges.push(range.ok_or_else(|| invalid(record.position()))?);
     }
-    // In the usual order, a file can mix networks and ranges.
-    let columns = columns.filter(|columns| !columns.iter().copied().eq(0..columns.len()));
-    let parse_line = |line: &str| match &columns {
-        Some(columns) => parse_row(columns.iter().map_while(|column| quoted_fields(line).nth(*column))),
-        None => parse_row(fields(line)),
-    };
-    lines.map(|(line, line_number)| parse_line(line).ok_or(GeoIpError::Line(line_number))).collect()
-}
-
-fn unquote(field: &str) -> &str {
-    field.trim_matches(|char: char| char.is_whitespace() || "\"'".contains(char))
-}
-
-fn fields(line: &str) -> impl Iterator<Item = &str> {
-    line.split(SEPARATORS).map(unquote)
-}
-
-/// Like [`fields`], for lines in which a name such as `"Korea, Republic of"` can precede the columns that count.
-fn quoted_fields(line: &str) -> impl Iterator<Item = &str> {
-    let mut is_quoted = false;
-    let is_separator = move |char: char| {
-        is_quoted ^= char == '"';
-        !is_quoted && SEPARATORS.contains(&char)
-    };
-    line.split(is_separator).map(unquote)
+    Ok(ranges)
 }
 
 /// The positions of the network and the country, or of the first address, the last address and the country.
-fn find_columns(header: &str) -> Option<Vec<usize>> {
+fn find_columns(header: &StringRecord) -> Option<Vec<usize>> {
     let normalize = |name: &str| name.replace(|char: char| !char.is_ascii_alphanumeric(), "").to_ascii_lowercase();
-    let names: Vec<String> = quoted_fields(header).map(normalize).collect();
+    let names: Vec<String> = header.iter().map(normalize).collect();
     let find = |known: &str| known.split(' ').find_map(|known| names.iter().position(|name| name == known));
     let country = find(COUNTRY_COLUMNS)?;
     match find(FIRST_COLUMNS).zip(find(LAST_COLUMNS)) {
@@ -122,23 +120,20 @@ fn find_columns(header: &str) -> Option<Vec<usize>> {
     }
 }
 
-/// Keeps a first row that is mistyped, or has another order, from being skipped as a header.
-fn resembles_row(line: &str) -> bool {
-    let first = fields(line).next().unwrap_or_default();
-    let word = first.split(' ').next().unwrap_or_default();
-    parse_address(first).is_some()
-        || (word.contains(['.', ':']) && word.contains(|char: char| char.is_ascii_digit()))
-        || fields(line).any(|field| field.split('/').next().is_some_and(|text| text.parse::<IpAddr>().is_ok()))
-}
-
 /// Ignores any fields after the country code.
-fn parse_row<'a>(mut fields: impl Iterator<Item = &'a str>) -> Option<AddressRange> {
+fn parse_row<'a>(fields: impl Iterator<Item = &'a str>) -> Option<AddressRange> {
+    let mut fields = fields.map(str::trim);
     let first = fields.next()?;
     if first.contains('/') {
-        return Some(AddressRange::from_network(first.parse().ok()?, country_origin(fields.next()?)));
+        return Some(AddressRange::from_network(first.parse().ok()?, parse_country(fields.next()?)?));
     }
     let (first, last) = (parse_address(first)?, parse_address(fields.next()?)?);
-    (first <= last).then_some(AddressRange { first, last, origin: country_origin(fields.next()?) })
+    (first <= last).then_some(AddressRange { first, last, origin: parse_country(fields.next()?)? })
+}
+
+/// Accepts placeholders such as `-` and `??`, but not a code with stray quotes or separators.
+fn parse_country(code: &str) -> Option<Origin> {
+    code.chars().all(|char| char.is_ascii_alphanumeric() || "-?/".contains(char)).then(|| country_origin(code))
 }
 
 /// Accepts standard IP notation, or an IPv4 address as a decimal integer.
@@ -213,7 +208,11 @@ mod tests {
             ("", GeoIpError::Empty),
             ("192.0.2.0/24,3017382", GeoIpError::Empty),
             ("192.0.2.1/24,FR", GeoIpError::Line(1)),
-            ("land,netz\nFR,192.0.2.0/24", GeoIpError::Line(2)),
+            ("land,netz\nFR,192.0.2.0/24", GeoIpError::Line(1)),
+            ("Countries\nnetwork,country\n192.0.2.0/24,FR", GeoIpError::Line(1)),
+            ("192.0.2.0/24;FR", GeoIpError::Line(1)),
+            ("192.0.2.0/24,FR\r\n\r\n10.0.0.0/8,'JP'\r\n", GeoIpError::Line(3)),
+            ("192.0.2.0/24,FR,\"France\n10.0.0.0/8,JP,Japan", GeoIpError::Line(1)),
             ("country,network\nFR,192.0.2.0/24\nJP", GeoIpError::Line(3)),
             ("192.0.2.0/24,FR\n\n10.0.0.9,10.0.0.1,JP", GeoIpError::Line(3)),
             ("192.0.2.0/24,FR\n10.0.0.0/8", GeoIpError::Line(2)),
@@ -239,12 +238,11 @@ mod tests {
     #[test]
     fn csv_is_read_as_spreadsheets_save_it() {
         let text = "network,country\n192.0.2.0/24,FR\n198.51.100.3,198.51.100.9,JP,Japan\n";
-        let files: [Vec<u8>; 7] = [
-            format!("sep=;\n{};;\n", text.replace(',', ";")).into(),
-            text.replace(',', "\t").into(),
-            text.replace(',', " | ").into(),
-            text.replace('\n', "\r").into(),
-            format!("Countries\nExported: 01.02.2024\n,,\n{text}").into(),
+        let files: [Vec<u8>; 6] = [
+            format!("\u{feff}{text},,\n \n").into(),
+            text.replace(',', " , ").into(),
+            text.replace('\n', "\r\n").into(),
+            format!("# ours\n{text}").replace('\n', "\r").into(),
             format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
             [text.as_bytes(), b"203.0.113.0/24,CI,C\xf4te d'Ivoire".as_slice()].concat(),
         ];
@@ -259,7 +257,7 @@ mod tests {
     fn header_gives_the_order_of_the_columns() {
         for text in [
             "country,network\nKR,192.0.2.0/24",
-            "Countries\nCountry Code;Last;First\nKR;192.0.2.9;192.0.2.0",
+            "Country Code,Last,First\nKR,192.0.2.9,192.0.2.0",
             "country,ip_from,ip_to\nKR,3221225984,3221226239",
             "start_ip,end_ip,continent,country\n192.0.2.0,192.0.2.9,AS,KR",
             "network,country,country_code\n192.0.2.0/24,\"Korea, Republic of\",KR",

@@ -9,7 +9,7 @@
 //! search                        names and versions as users write them
 //! findings, package_set         the stored documents
 //! analysis, purl                the input of matching; package URLs
-//! document, time                compression and limits; timestamps
+//! document                      compression and limits
 //! ```
 
 pub mod analysis;
@@ -19,7 +19,6 @@ pub mod package_set;
 pub mod protocol;
 pub mod purl;
 pub mod search;
-pub mod time;
 pub mod trivy;
 pub mod vex;
 

@@ -9,7 +9,7 @@ const KIND: &str = "package set";
 
 const PROPERTY_PREFIX: &str = "aquasecurity:trivy:";
 
-/// The properties that say where a package was found. Older workers match with the others.
+/// The properties that say where a package was found. A package set leaves them out.
 const LOCATION_PROPERTIES: [&str; 4] = ["FilePath", "LayerDiffID", "LayerDigest", "PkgID"];
 
 /// Trivy's family for the packages of an image that has no release files.
@@ -20,7 +20,7 @@ pub struct PackageSet {
     pub os: Option<OperatingSystem>,
     /// Sorted, without duplicates.
     pub packages: Vec<Package>,
-    /// An encoded [`crate::Analysis`], which only workers read. Empty in the sets of older workers and nodes.
+    /// An encoded [`crate::Analysis`], which only workers read. A stored set may have none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub analysis: String,
 }

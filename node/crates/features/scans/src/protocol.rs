@@ -21,7 +21,7 @@ pub const RESULTS_MAX: usize = 2000;
 pub struct ClaimRequest {
     /// The worker's name, for the status.
     pub worker: String,
-    /// The scanner and its version, such as `trivy 0.70.0`.
+    /// The scanner and its version, such as `trivy 0.70.0 (analysis 2)`.
     pub scanner: String,
     /// `namespaces` if the scanner can see neither the network nor the worker's secret, or else `none`.
     pub isolation: String,
@@ -145,7 +145,7 @@ pub struct CatalogResult {
     pub reason: String,
     /// CycloneDX. A result has both an SBOM and findings, or neither.
     pub sbom: Option<Box<RawValue>>,
-    /// An encoded [`crate::Analysis`], which the node stores in the package set. Older workers send none.
+    /// An encoded [`crate::Analysis`], which the node stores in the package set. Empty without an SBOM.
     #[serde(default)]
     pub analysis: String,
     pub findings: Option<Findings>,

@@ -149,7 +149,7 @@ pub fn built_ms(metadata: &[u8]) -> Result<u64, Error> {
         updated_at: String,
     }
     let metadata: Metadata = document::parse("metadata.json", metadata)?;
-    crate::time::parse_ms(&metadata.updated_at)
+    domain::calendar::parse_rfc3339(&metadata.updated_at)
         .ok_or_else(|| Error::invalid("metadata.json", "UpdatedAt is not an RFC 3339 time after 1970"))
 }
 

@@ -211,7 +211,7 @@ impl RawDocument {
             }
             // Go writes a missing time as the year 1.
             let time = statement.timestamp.iter().chain(&self.timestamp).find(|time| !time.starts_with("0001-"));
-            let at_ms = time.map_or(Some(0), |time| crate::time::parse_ms(time));
+            let at_ms = time.map_or(Some(0), |time| domain::calendar::parse_rfc3339(time));
             let at_ms = at_ms.ok_or_else(|| invalid("a timestamp that is not in RFC 3339 format"))?;
             let reason = statement.reason();
             for advisory in statement.advisories() {

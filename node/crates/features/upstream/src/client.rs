@@ -86,14 +86,15 @@ impl Client {
             let message = "invalid token realm: expected a URL such as https://auth.example.com/token";
             return Err(Error::new(ErrorKind::Misconfigured, message));
         }
+        let ca_bundle = tls::repair_stored_pem(&secrets.ca_bundle);
         if !secrets.ca_bundle.is_empty() {
-            tls::Client::trusting(secrets.ca_bundle.as_bytes(), tls::Protocol::Http1)
+            tls::Client::trusting(ca_bundle.as_bytes(), tls::Protocol::Http1)
                 .map_err(|error| Error::new(ErrorKind::Misconfigured, error))?;
         }
         let login = LoginSource::new(endpoint, &registry.root, secrets.password, node)?;
         let shared = Shared {
             url: registry.to_string(),
-            transport: Transport::new(egress, secrets.ca_bundle, node),
+            transport: Transport::new(egress, ca_bundle, node),
             auth: Authenticator::new(registry.root.clone(), realm, login),
             registry,
             challenge: Mutex::default(),

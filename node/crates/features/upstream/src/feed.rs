@@ -31,7 +31,7 @@ const PAGE_TIMEOUTS: u32 = 4;
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FeedCursor {
     pub id: String,
-    /// Changes with the site's permissions. Empty for a release that does not know sites.
+    /// Changes with the site's permissions.
     pub epoch: String,
 }
 
@@ -66,21 +66,12 @@ pub enum HistoryCheck {
     EventsLost,
 }
 
-/// Older releases send neither `newest` nor `lost`, so their `revision` has to show a loss.
-fn check_history(
-    page: &Value,
-    next: &FeedCursor,
-    revision: Option<u64>,
-    seen: Option<&HistoryMark>,
-) -> Option<HistoryCheck> {
-    let mut newest = next.mark()?;
-    if let Some(event) = page["newest"].as_str() {
-        newest.event = event.parse::<Watermark>().ok()?.to_string();
-    }
-    let is_behind = |seen: &HistoryMark| revision.is_some_and(|revision| revision < seen.position().revision.0);
+fn check_history(page: &Value, next: &FeedCursor, seen: Option<&HistoryMark>) -> Option<HistoryCheck> {
+    let event = page["newest"].as_str()?.parse::<Watermark>().ok()?.to_string();
+    let newest = HistoryMark { event, ..next.mark()? };
     Some(match seen {
         Some(seen) if seen.incarnation != newest.incarnation => HistoryCheck::OtherIncarnation,
-        Some(seen) if page["lost"] == true || is_behind(seen) => HistoryCheck::EventsLost,
+        Some(_) if page["lost"].as_bool()? => HistoryCheck::EventsLost,
         _ => HistoryCheck::Continues(newest),
     })
 }
@@ -121,7 +112,7 @@ pub struct FeedPage {
     /// Why the registry does not list the site. Empty if it does.
     pub unlisted_reason: String,
     pub history: Option<HistoryCheck>,
-    /// Changes when the site should report its uses. Empty for a release that takes no reports.
+    /// Changes when the site should report its uses.
     pub rules: String,
 }
 
@@ -135,12 +126,8 @@ fn parse_event(event: &Value, namespace: &str) -> Option<FeedEvent> {
     })
 }
 
-pub fn parse_feed_page(
-    body: &[u8],
-    namespace: &str,
-    revision: Option<u64>,
-    seen: Option<&HistoryMark>,
-) -> Option<FeedPage> {
+/// `None` also for a page that cannot be compared with `seen`, because a rollback would go unnoticed.
+pub fn parse_feed_page(body: &[u8], namespace: &str, seen: Option<&HistoryMark>) -> Option<FeedPage> {
     let page: Value = serde_json::from_slice(body).ok()?;
     let events = page["events"].as_array()?;
     let site = &page["site"];
@@ -150,16 +137,14 @@ pub fn parse_feed_page(
         return None;
     }
     let is_break = |event: &Value| matches!(event["kind"].as_str(), Some("gap" | "cluster-recovered"));
-    let unlisted_reason =
-        if site.is_null() { Some("its release does not list sites") } else { site["reason"].as_str() };
     let next = FeedCursor { id: id.to_owned(), epoch: epoch.to_owned() };
     Some(FeedPage {
         events: events.iter().filter_map(|event| parse_event(event, namespace)).collect(),
-        history: check_history(&page, &next, revision, seen),
+        history: Some(check_history(&page, &next, seen)?),
         next,
         rules: printable(site["rules"].as_str().unwrap_or_default(), CURSOR_BYTES_MAX),
         needs_full_sync: site["full_sync"] == true || events.iter().any(is_break),
-        unlisted_reason: printable(unlisted_reason.unwrap_or_default(), REASON_BYTES_MAX),
+        unlisted_reason: printable(site["reason"].as_str().unwrap_or_default(), REASON_BYTES_MAX),
     })
 }
 
@@ -219,8 +204,8 @@ impl Client {
         let mut response = sent.map_err(|_| timed_out(&registry.root, timeout))??;
         response.timeout *= PAGE_TIMEOUTS;
         let body = response.read("a page of events", PAGE_BYTES_MAX).await?;
-        let page = parse_feed_page(&body, &registry.namespace, response.revision(), seen);
-        page.ok_or_else(|| response.malformed(&body, "something other than a page of events"))
+        let page = parse_feed_page(&body, &registry.namespace, seen);
+        page.ok_or_else(|| response.malformed(&body, "something other than a page of events of a supported release"))
     }
 
     fn poll_request(&self, poll: &FeedPoll) -> Request {
@@ -228,7 +213,6 @@ impl Client {
         let mut pairs = vec![("site", poll.site.as_str()), ("state", poll.state.name()), ("wait", wait.as_str())];
         match &poll.after {
             Some(cursor) => pairs.extend([("after", cursor.id.as_str()), ("epoch", cursor.epoch.as_str())]),
-            // A release that does not know sites would start at its oldest event.
             None => pairs.push(("from", "now")),
         }
         pairs.extend((!poll.rules.is_empty()).then_some(("rules", poll.rules.as_str())));

@@ -200,6 +200,9 @@ impl Response {
             508 => {
                 "leads back to this cluster; give the other registry a host name of its own, and use that".to_owned()
             }
+            401 if !self.is_foreign && self.header("www-authenticate").is_some() && self.challenge().is_none() => {
+                format!("answered {}{text}, without a valid Basic or Bearer challenge", self.status)
+            }
             _ => format!("answered {}{text}", self.status),
         };
         let responder = match self.header("content-type") {

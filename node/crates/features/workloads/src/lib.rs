@@ -3,7 +3,7 @@
 //! ```text
 //! json, yaml   documents, one Kubernetes object at a time
 //! object       the images of one object
-//! names        lists of names, as people paste them
+//! names        lists of names
 //! ```
 
 mod json;
@@ -22,9 +22,8 @@ pub type Images = BTreeSet<String>;
 
 /// Takes Kubernetes objects as JSON or YAML, or a list of names. Input that is empty or incomplete is an error.
 pub fn parse(text: &str) -> Result<Images, String> {
-    let text = strip_fence(text).unwrap_or(text);
     let mut images = Images::new();
-    // jsonpath prints `[a b]`.
+    // A name can start with an IPv6 address in brackets.
     let start = text.trim_start();
     if start.starts_with('{')
         || start.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with(['{', '"', '[']))
@@ -36,9 +35,4 @@ pub fn parse(text: &str) -> Result<Images, String> {
         names::add_lines(text, &mut images)?;
     }
     if images.is_empty() { Err("it names no image".to_owned()) } else { Ok(images) }
-}
-
-/// The content of a Markdown code block.
-fn strip_fence(text: &str) -> Option<&str> {
-    Some(text.trim().strip_prefix("```")?.strip_suffix("```")?.split_once('\n')?.1)
 }

@@ -24,7 +24,7 @@ pub fn add_object(object: &Value, images: &mut Images) -> Result<(), String> {
     if kind == "Status" {
         return Err(format!("it has an error of Kubernetes: {:.200}", object["message"].as_str().unwrap_or_default()));
     } else if containers.is_empty()
-        && (WORKLOADS.contains(&kind) || kind.is_empty() && object["apiVersion"].is_string())
+        && (WORKLOADS.contains(&kind) || kind.is_empty() && object.get("apiVersion").is_some())
     {
         let name = object["metadata"]["name"].as_str().unwrap_or("without a name");
         return Err(format!("the object {name:.200} has no image, so the input is truncated"));

@@ -65,33 +65,48 @@ fn objects_give_template_tags_and_running_digests() {
 #[test]
 fn yaml_lists_documents_and_aliases_are_read() {
     let expected = ["r.example/team/api:v1", "r.example/team/web:v2"];
-    for text in [KUBECTL_YAML.to_owned(), KUBECTL_YAML.replace('\n', "\r\n"), KUBECTL_YAML.repeat(2)] {
+    for text in [KUBECTL_YAML.to_owned(), KUBECTL_YAML.replace('\n', "\r\n"), [KUBECTL_YAML; 2].join("---\n")] {
         assert_eq!(names(&text), expected);
     }
-    let documents = "---\n# empty\n---\nkind: Pod\nx: &name r.example/team/api:v1\nspec: {containers: [{image: *name}]}\n\
-                     ---\nkind: ConfigMap\ndata: {image: other}\n---\nservices:\n  web:\n    image: r.example/team/web:v2";
+    let documents = "---\n# empty\n\
+                     ---\nkind: Pod\nx: &name r.example/team/api:v1\nspec: {containers: [{image: *name}]}\n\
+                     ---\nkind: ConfigMap\ndata: {image: other}\n\
+                     ---\nservices:\n  web:\n    image: r.example/team/web:v2";
     assert_eq!(names(documents), expected);
 }
 
 #[test]
-fn names_are_read_as_tools_print_them() {
+fn unusual_yaml_beside_an_image_is_accepted() {
+    let aliases = format!("[&a x{}]", ", *a".repeat(500));
+    let nested = format!("{}{}", "[".repeat(90), "]".repeat(90));
+    for value in ["{9000: a, null: b, on: c}", "[.inf, 12e45678]", "!Ref a", "!!binary /w==", &aliases, &nested] {
+        assert_eq!(names(&format!("other: {value}\nimage: r.example/a")), ["r.example/a"], "{value}");
+    }
+    let merged = "base: &base {image: r.example/a}\nweb:\n  <<: *base\n  image: r.example/b";
+    assert_eq!(names(merged), ["r.example/a", "r.example/b"]);
+    assert_eq!(names(&"---\nspec: {image: r.example/a}\n".repeat(2000)), ["r.example/a"]);
+}
+
+#[test]
+fn every_word_of_a_list_is_a_name() {
     for text in [
-        "a.example/x:1\nb:2\n",
+        "a.example/x:1\nb:2\n\n",
         "a.example/x:1 b:2",
-        "```text\na.example/x:1 b:2\n```\n",
-        "[a.example/x:1 b:2]",
-        "IMAGE\r\na.example/x:1,b:2\r\n<none>\r\n",
-        "      3 a.example/x:1\n     12 b:2\n",
-        "# production\n- a.example/x:1 # the API\n- 'b:2'\n",
-        "    image: a.example/x:1\n  - image: \"b:2\"\n",
-        "  \"image\": \"a.example/x:1\",\n  \"image\": \"b:2\",\n",
-        "    Image:     b:2\n    Image ID:  docker-pullable://a.example/x:1\n",
-        "\"a.example/x:1\"\n\"b:2\"\n",
+        "a.example/x:1,\r\nb:2\r\n",
+        "# production\na.example/x:1 # the API\nb:2\n",
+        "# production\ra.example/x:1 # the API\rb:2\r",
         "[\"a.example/x:1\", \"b:2\"]",
     ] {
         assert_eq!(names(text), ["a.example/x:1", "b:2"], "{text}");
     }
     assert_eq!(names("[::1]:5000/x:1"), ["[::1]:5000/x:1"]);
+}
+
+#[test]
+fn decorated_names_are_refused_with_their_line() {
+    for text in ["```\na:1\n```", "[a:1 b:2]", "IMAGE\na:1", "<none>", "- a:1", "  image: a:1", "\"a:1\""] {
+        assert!(parse(text).is_err_and(|problem| problem.starts_with("line 1: ")), "{text}: {:?}", parse(text));
+    }
 }
 
 #[test]
@@ -117,8 +132,11 @@ fn other_input_is_an_error() {
         ("NAME READY\napi 1/1", "line 1"),
         ("error: You must be logged in", "names no image"),
         ("kind: Pod\nspec: {containers: [{image: a}]}\n---\nkind: Deployment\nspec:\n", "truncated"),
-        (&format!("a0: &a0 [x, x]\n{}", String::from_iter(laughs)), "aliases"),
-        (&format!("a: {}", "[".repeat(200)), "nested"),
+        ("kind: Pod\nspec: {containers: [{image: a}]}\n---\napiVersion:", "truncated"),
+        (&KUBECTL_YAML.repeat(2), "duplicate"),
+        (&format!("a0: &a0 [x, x]\n{}", String::from_iter(laughs)), "budget"),
+        (&format!("a: &a {}\nb: [{}]", "x".repeat(1 << 16), "*a,".repeat(300)), "budget"),
+        (&format!("a: {}", "[".repeat(200)), "Depth"),
     ] {
         assert!(parse(text).unwrap_err().contains(problem), "{text}: {:?}", parse(text));
     }

@@ -1,111 +1,91 @@
 //! Reads YAML documents. As in JSON, the items of a list are handled one at a time.
 
-use std::collections::HashMap;
+use std::fmt;
 
+use domain::text::shorten;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
-use yaml_rust2::parser::{Event, Parser};
+use serde_saphyr::{MergeKeyPolicy, NonFiniteFloatPolicy};
 
 use crate::Images;
-use crate::names::LABELS;
 use crate::object::add_object;
 
 const DEPTH_MAX: usize = 100;
-/// What anchors and aliases may copy in total, because a small document can expand exponentially.
+/// The text that aliases may add, because a small document can expand exponentially. The library limits their nodes.
 const COPIED_BYTES_MAX: usize = 16 << 20;
 
-/// True for a line that a list of names cannot have.
+/// True for a line that starts with a key. `image:` does not count: the output of `grep image:` is not a manifest.
 pub(crate) fn is_key_line(line: &str) -> bool {
     let word = line.split_whitespace().find(|word| *word != "-").unwrap_or_default();
-    word.ends_with(':') && !word.starts_with('#') && !LABELS.contains(&word.trim_matches([':', '"']))
+    word.ends_with(':') && !word.starts_with('#') && word != "image:"
 }
 
 pub(crate) fn add_documents(text: &str, images: &mut Images) -> Result<(), String> {
-    let mut reader = Reader { parser: Parser::new_from_str(text), anchors: HashMap::new(), copied_bytes: 0, images };
-    loop {
-        match reader.next()? {
-            Event::StreamEnd => return Ok(()),
-            Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
-            event => {
-                let document = reader.value(event, 0, false)?;
-                // kubectl prints the kind of a list last.
-                if document.get("items").is_some() && !document["kind"].as_str().is_some_and(|it| it.ends_with("List"))
-                {
-                    return Err("the list has no `kind`, so it is truncated".to_owned());
-                }
-                if document.as_str() != Some("") {
-                    add_object(&document, reader.images)?;
-                }
-            }
-        }
+    let options = serde_saphyr::options! {
+        // The caller limits the size of the text.
+        budget: serde_saphyr::budget! {
+            max_documents: usize::MAX,
+            max_events: usize::MAX,
+            max_nodes: usize::MAX,
+            max_total_scalar_bytes: text.len() + COPIED_BYTES_MAX,
+            max_depth: DEPTH_MAX,
+            enforce_alias_anchor_ratio: false,
+        },
+        // Any scalar is acceptable, and a merged mapping is searched like any other.
+        ignore_binary_tag_for_string: true,
+        merge_keys: MergeKeyPolicy::AsOrdinary,
+        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
+        null_as_string: true,
+        strict_booleans: true,
+        // The lines around an error may hold a secret.
+        with_snippet: false,
+    };
+    let documents = serde_saphyr::from_multiple_with_options::<Document>(text, options)
+        .map_err(|error| shorten(&format!("the YAML is not valid: {error}")))?;
+    images.extend(documents.into_iter().flat_map(|document| document.0));
+    Ok(())
+}
+
+/// The images of an object or a list. No list is held in memory, because that of a large cluster has gigabytes.
+struct Document(Images);
+
+impl<'de> Deserialize<'de> for Document {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Document, D::Error> {
+        deserializer.deserialize_any(Document(Images::new()))
     }
 }
 
-struct Reader<'a> {
-    parser: Parser<std::str::Chars<'a>>,
-    /// The value of each anchor, as JSON, whose parser limits the depth.
-    anchors: HashMap<usize, String>,
-    copied_bytes: usize,
-    images: &'a mut Images,
-}
+impl<'de> Visitor<'de> for Document {
+    type Value = Document;
 
-impl Reader<'_> {
-    fn next(&mut self) -> Result<Event, String> {
-        Ok(self.parser.next_token().map_err(|error| format!("the YAML is not valid: {error}"))?.0)
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a Kubernetes object or a list")
     }
 
-    /// Every scalar becomes a string. With `is_list`, the elements of a sequence are handled instead of returned.
-    fn value(&mut self, event: Event, depth: usize, is_list: bool) -> Result<Value, String> {
-        let (value, anchor) = match event {
-            _ if depth > DEPTH_MAX => return Err(format!("the YAML is nested more than {DEPTH_MAX} levels deep")),
-            Event::Scalar(text, _, anchor, _) => (Value::String(text), anchor),
-            Event::SequenceStart(anchor, _) => (self.sequence(depth, is_list)?, anchor),
-            Event::MappingStart(anchor, _) => (self.mapping(depth)?, anchor),
-            Event::Alias(anchor) => {
-                self.count_copy(self.anchors.get(&anchor).map_or(0, String::len))?;
-                let value = self.anchors.get(&anchor).and_then(|json| serde_json::from_str(json).ok());
-                (value.ok_or("an alias in the YAML is recursive or too deep")?, 0)
-            }
-            _ => return Err("the YAML is truncated".to_owned()),
-        };
-        if anchor > 0 {
-            let json = value.to_string();
-            self.count_copy(json.len())?;
-            self.anchors.insert(anchor, json);
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut objects: A) -> Result<Document, A::Error> {
+        while let Some(object) = objects.next_element()? {
+            add_object(&object, &mut self.0).map_err(A::Error::custom)?;
         }
-        Ok(value)
+        Ok(self)
     }
 
-    fn count_copy(&mut self, bytes: usize) -> Result<(), String> {
-        self.copied_bytes += bytes;
-        let limit = || format!("the aliases in the YAML copy more than {} MiB", COPIED_BYTES_MAX >> 20);
-        (self.copied_bytes <= COPIED_BYTES_MAX).then_some(()).ok_or_else(limit)
-    }
-
-    fn sequence(&mut self, depth: usize, is_list: bool) -> Result<Value, String> {
-        let mut elements = Vec::new();
-        loop {
-            match self.next()? {
-                Event::SequenceEnd => return Ok(Value::Array(elements)),
-                event if is_list => add_object(&self.value(event, depth + 1, false)?, self.images)?,
-                event => elements.push(self.value(event, depth + 1, false)?),
-            }
-        }
-    }
-
-    fn mapping(&mut self, depth: usize) -> Result<Value, String> {
-        let mut entries = Map::new();
-        loop {
-            let mut key = match self.next()? {
-                Event::MappingEnd => return Ok(Value::Object(entries)),
-                event => self.value(event, depth + 1, false)?.as_str().unwrap_or_default().to_owned(),
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Document, A::Error> {
+        let mut object = Map::new();
+        while let Some(key) = entries.next_key::<String>()? {
+            let value = if key == "items" {
+                self.0.extend(entries.next_value::<Option<Document>>()?.into_iter().flat_map(|items| items.0));
+                Value::Null
+            } else {
+                entries.next_value()?
             };
-            let event = self.next()?;
-            let value = self.value(event, depth + 1, depth == 0 && key == "items")?;
-            // Files that are joined without `---` repeat their keys.
-            while entries.contains_key(&key) {
-                key = format!("{key} {}", entries.len());
-            }
-            entries.insert(key, value);
+            object.insert(key, value);
         }
+        let object = Value::Object(object);
+        // kubectl prints the kind of a list last.
+        if object.get("items").is_some() && !object["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) {
+            return Err(A::Error::custom("the list has no `kind`, so it is truncated"));
+        }
+        add_object(&object, &mut self.0).map_err(A::Error::custom)?;
+        Ok(self)
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use http_auth::{ChallengeParser, ChallengeRef};
+
 /// A supported challenge of `WWW-Authenticate`. Absent parameters are empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Challenge {
@@ -9,27 +11,20 @@ pub enum Challenge {
     Bearer { realm: String, service: String, scope: String, error: String },
 }
 
-/// Parses `WWW-Authenticate`, and skips unknown schemes. Source: RFC 9110 §11.6.1.
+/// Parses `WWW-Authenticate` up to its first syntax error, and skips unknown schemes. Source: RFC 9110 §11.6.1.
 pub fn challenges(header: &str) -> Vec<Challenge> {
-    let mut schemes: Vec<(&str, Vec<&str>)> = Vec::new();
-    for item in split(header, ',').filter(|item| !item.is_empty()) {
-        let (first, rest) = item.split_once([' ', '\t']).unwrap_or((item, ""));
-        if !first.contains('=') && !rest.trim_start().starts_with('=') {
-            schemes.push((first, vec![rest]));
-        } else if let Some((_, parameters)) = schemes.last_mut() {
-            parameters.push(item);
-        }
-    }
-    let convert = |(scheme, parameters): (&str, Vec<&str>)| {
-        let [realm, service, scope, error] = ["realm", "service", "scope", "error"]
-            .map(|name| parameters.iter().find_map(|item| parameter(item, name)).unwrap_or_default());
-        match scheme.to_ascii_lowercase().as_str() {
+    let convert = |challenge: ChallengeRef<'_>| {
+        let [realm, service, scope, error] = ["realm", "service", "scope", "error"].map(|name| {
+            let parameter = challenge.params.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+            parameter.map(|(_, value)| value.to_unescaped()).unwrap_or_default()
+        });
+        match challenge.scheme.to_ascii_lowercase().as_str() {
             "basic" => Some(Challenge::Basic),
             "bearer" if !realm.is_empty() => Some(Challenge::Bearer { realm, service, scope, error }),
             _ => None,
         }
     };
-    schemes.into_iter().filter_map(convert).collect()
+    ChallengeParser::new(header).map_while(Result::ok).filter_map(convert).collect()
 }
 
 /// The target of the `Link` with `rel="next"`. Some registries omit the angle brackets. Source: RFC 8288 §3.

@@ -25,7 +25,8 @@ fn poll() -> FeedPoll {
 async fn poll_is_one_request_that_reports_progress() {
     let events = [("tag-moved", "team/app"), ("tag-moved", "other/app"), ("future-kind", "team/app")]
         .map(|(kind, repository)| json!({ "kind": kind, "repository": repository, "tag": "v1" }));
-    let page = json!({ "events": events, "next": "c-1/9/0", "site": { "epoch": "e", "full_sync": false } });
+    let site = json!({ "epoch": "e", "full_sync": false });
+    let page = json!({ "events": events, "next": "c-1/9/0", "newest": "8/1", "lost": false, "site": site });
     let server = Server::start(move |_| reply(200, "", page.to_string()));
     let client = logged_in(&Endpoint { url: server.url() + "/team", ..server.endpoint(&[]) });
     let page = client.poll_feed(&poll()).await.unwrap();
@@ -39,10 +40,16 @@ async fn poll_is_one_request_that_reports_progress() {
 }
 
 #[tokio::test]
-async fn gap_of_a_release_without_sites_needs_a_full_sync() {
-    let server = Server::start(|_| reply(200, "", r#"{"events": [{"kind": "gap"}], "next": "c-1/9/0"}"#));
-    let page = server.client().poll_feed(&poll()).await.unwrap();
-    assert!(page.needs_full_sync && !page.unlisted_reason.is_empty(), "{page:?}");
+async fn gap_needs_a_full_sync() {
+    let body = r#"{"events": [{"kind": "gap"}], "next": "c-1/9/0", "newest": "8/1", "lost": false}"#;
+    let server = Server::start(move |_| reply(200, "", body));
+    assert!(server.client().poll_feed(&poll()).await.unwrap().needs_full_sync);
+}
+
+#[tokio::test]
+async fn page_without_a_watermark_is_refused() {
+    let server = Server::start(|_| reply(200, "", r#"{"events": [], "next": "c-1/9/0"}"#));
+    assert_fails(server.client().poll_feed(&poll()).await, ErrorKind::Invalid, "supported release");
 }
 
 #[tokio::test]
@@ -60,8 +67,11 @@ async fn password_is_not_sent_if_the_realm_is_at_another_host() {
 }
 
 #[tokio::test]
-async fn release_without_watermarks_shows_a_rollback_by_its_incarnation_or_revision() {
-    let server = Server::start(|_| reply(200, "longshore-revision: 12", r#"{"events": [], "next": "c-1/9/1"}"#));
+async fn rollback_shows_as_another_incarnation_or_as_lost_events() {
+    let server = Server::start(|request| {
+        let is_lost = request.parameter("seen") == "13/1";
+        reply(200, "", json!({ "events": [], "next": "c-1/10/0", "newest": "9/1", "lost": is_lost }).to_string())
+    });
     let mark = |id: &str| FeedCursor { id: id.to_owned(), epoch: String::new() }.mark().unwrap();
     for (seen, expected) in [
         ("c-1/7/1", HistoryCheck::Continues(mark("c-1/9/1"))),

@@ -19,7 +19,7 @@ proptest! {
     fn challenges_round_trip(realm in "[ -~]{1,30}", scope in "[ -~]{0,30}", gap in " {0,2}") {
         let parameters = format!("Scope{gap}={gap}{},{gap}realm={},service=a", quoted(&scope), quoted(&realm));
         let bearer = Challenge::Bearer { realm, scope, service: "a".into(), error: String::new() };
-        let header = format!("Negotiate a==, bEarer {parameters},, Basic realm=b");
+        let header = format!("Negotiate, bEarer {parameters},, Basic realm=b");
         prop_assert_eq!(parse::challenges(&header), [bearer, Challenge::Basic]);
     }
 
