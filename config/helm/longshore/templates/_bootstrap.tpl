@@ -1,11 +1,10 @@
-{{/* Values that `--reuse-values` takes from an older chart lack these sections, so each helper repeats their defaults. */}}
 {{- define "longshore.sharedSecret" -}}
-{{- (.Values.bootstrap.secret).name | default "" -}}
+{{- .Values.bootstrap.secret.name | default "" -}}
 {{- end }}
 
 {{/* The name of the ConfigMap in which the nodes record their cluster and its members. Empty if it is disabled. */}}
 {{- define "longshore.record" -}}
-{{- if .Values.clusterRecord | default dict | dig "enabled" true }}{{ include "longshore.fullname" . }}-cluster{{ end -}}
+{{- if dig "enabled" true .Values.clusterRecord }}{{ include "longshore.fullname" . }}-cluster{{ end -}}
 {{- end }}
 
 {{/* The data of that ConfigMap, as JSON. Empty with `helm template`. */}}
@@ -37,7 +36,7 @@
 {{- else if or (eq $mode "join") (include "longshore.hasPodFiles" .) -}}
   {{- $_ := set $files "bootstrap.token_file" (dict "name" (include "longshore.tokenSecret" .) "key" $v.bootstrap.tokenSecret.key) -}}
 {{- end -}}
-{{- $password := ($v.admin).passwordSecret | default dict -}}
+{{- $password := $v.admin.passwordSecret -}}
 {{- with and (eq $mode "init") ($password.name | default $shared) -}}
   {{- $_ := set $files "bootstrap.admin_password_file" (dict "name" . "key" ($password.key | default "password")) -}}
 {{- end -}}
@@ -54,7 +53,7 @@ bootstrap.record_url: {{ $api }}/api/v1/namespaces/{{ $.Release.Namespace }}/con
 bootstrap.scale_url: {{ $api }}/apis/apps/v1/namespaces/{{ $.Release.Namespace }}/statefulsets/{{ include "longshore.fullname" $ }}/scale
 {{- end }}
 {{- if hasKey (include "longshore.bootstrapFiles" . | fromYaml) "bootstrap.admin_password_file" }}
-bootstrap.admin_user: {{ (.Values.admin).username | default "admin" | quote }}
+bootstrap.admin_user: {{ .Values.admin.username | default "admin" | quote }}
 {{- end }}
 {{- if .Values.settings }}
 bootstrap.settings_file: /etc/longshore/settings/longshore-settings

@@ -1,6 +1,5 @@
-{{/* Values that `--reuse-values` takes from an older chart lack `replicas`, `pods` and `maintenance.pod`. */}}
 {{- define "longshore.replicas" -}}
-{{- .Values.replicas | default 1 | int -}}
+{{- .Values.replicas | int -}}
 {{- end }}
 
 {{/* The names and addresses of each pod, as a JSON list. Those of pod 0 do not depend on `replicas`. */}}

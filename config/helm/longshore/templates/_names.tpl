@@ -38,7 +38,7 @@ http{{ if or .Values.tls.secretName .Values.tls.clusterCertificate }}s{{ end }}
   {{ .Values.publicUrl }}
 {{- else if .Values.ingress.enabled -}}
   http{{ if or .Values.ingress.tlsSecretName .Values.ingress.controllerCertificate }}s{{ end }}://{{ first .Values.ingress.hosts }}
-{{- else if (.Values.httpRoute).enabled -}}
+{{- else if .Values.httpRoute.enabled -}}
   https://{{ .Values.httpRoute.hosts | default list | first }}
 {{- else -}}
   {{ include "longshore.scheme" . }}://{{ include "longshore.fullname" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.service.port }}
@@ -60,7 +60,7 @@ helm.sh/chart: {{ printf "longshore-%s" .Chart.Version | replace "+" "_" | trunc
 
 {{/* SETTINGS for the objects that depend on `replicas`. Argo CD must not prune them if the guard refuses its sync. */}}
 {{- define "longshore.guarded" -}}
-{{- if (.Values.scaleDownGuard).enabled -}}
+{{- if .Values.scaleDownGuard.enabled -}}
 annotations:
   argocd.argoproj.io/sync-options: PruneLast=true
   longshore/confirmed-replicas: {{ int .Values.scaleDownGuard.confirmedReplicas | quote }}

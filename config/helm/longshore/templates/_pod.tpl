@@ -120,7 +120,7 @@ volumes:
       defaultMode: 288 # 0440
       sources:
         - configMap: {name: {{ print (include "longshore.fullname" $root) "-settings" | quote }}, optional: true}
-        {{- with ($v.settingsSecret).name }}
+        {{- with $v.settingsSecret.name }}
         - secret: {name: {{ quote . }}, optional: true}
         {{- end }}
   {{- end }}

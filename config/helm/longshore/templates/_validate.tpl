@@ -1,5 +1,10 @@
 {{/* Rules that involve several values. values.schema.json checks each value alone. */}}
 {{- define "longshore.validate" -}}
+{{- range list "admin" "clusterRecord" "httpRoute" "replicas" "scaleDownGuard" "scanner" "settingsSecret" -}}
+  {{- if kindIs "invalid" (index $.Values .) -}}
+    {{- fail (printf "the values lack %s: do not set it to null, and upgrade with --reset-then-reuse-values instead of --reuse-values" .) -}}
+  {{- end -}}
+{{- end -}}
 {{- $v := .Values }}{{ $hasSiblings := gt (include "longshore.replicas" . | int) 1 -}}
 {{- $mode := include "longshore.mode" . }}{{ $shared := include "longshore.sharedSecret" . -}}
 {{- if and (or (ne $mode "manual") $hasSiblings $shared) (not (regexMatch "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$" (include "longshore.region" .))) -}}
@@ -17,10 +22,10 @@
 {{- if and $shared (eq $mode "init") (not (include "longshore.record" .)) -}}
   {{- fail "pods cannot tell a first installation from lost volumes without the cluster record: set clusterRecord.enabled=true, or bootstrap.mode=manual" -}}
 {{- end -}}
-{{- if not (has (int ($v.scaleDownGuard).confirmedReplicas) (list 0 (include "longshore.replicas" . | int))) -}}
+{{- if not (has (int $v.scaleDownGuard.confirmedReplicas) (list 0 (include "longshore.replicas" . | int))) -}}
   {{- fail "scaleDownGuard.confirmedReplicas differs from replicas, and would permit a later mistake: set it to 0" -}}
 {{- end -}}
-{{- if and (($v.admin).passwordSecret).name (eq $v.bootstrap.mode "auto") (not $shared) -}}
+{{- if and $v.admin.passwordSecret.name (eq $v.bootstrap.mode "auto") (not $shared) -}}
   {{- fail "admin.passwordSecret applies only to a cluster that the pods create: set bootstrap.secret.name" -}}
 {{- end -}}
 {{- if and $v.bootstrap.witness (ne $mode "join") -}}
@@ -38,7 +43,7 @@
 {{- if and $v.ingress.enabled (not $v.ingress.tlsSecretName) (not $v.ingress.controllerCertificate) (not $v.tls.allowPlain) -}}
   {{- fail "the Ingress would expose passwords over plain HTTP: set ingress.tlsSecretName, or ingress.controllerCertificate=true if the controller has its own certificate" -}}
 {{- end -}}
-{{- if and ($v.httpRoute).enabled (not (and $v.httpRoute.hosts $v.httpRoute.parentRefs)) -}}
+{{- if and $v.httpRoute.enabled (not (and $v.httpRoute.hosts $v.httpRoute.parentRefs)) -}}
   {{- fail "the HTTPRoute is incomplete: set httpRoute.hosts, and name a Gateway's HTTPS listener in httpRoute.parentRefs" -}}
 {{- end -}}
 {{- if and .Values.dns.enabled .Values.dns.separateTcpService (not .Values.dns.service.loadBalancerIP) -}}

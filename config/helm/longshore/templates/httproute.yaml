@@ -1,4 +1,4 @@
-{{- $route := .Values.httpRoute | default dict }}
+{{- $route := .Values.httpRoute }}
 {{- if $route.enabled }}
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute

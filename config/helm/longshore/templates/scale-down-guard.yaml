@@ -1,4 +1,4 @@
-{{- if (.Values.scaleDownGuard).enabled }}
+{{- if .Values.scaleDownGuard.enabled }}
 {{- $name := include "longshore.fullname" . }}{{ $policy := print $name "." .Release.Namespace }}
 {{- /*
 The policy cannot take the cluster record as a parameter: once the last such binding is deleted, the API server keeps

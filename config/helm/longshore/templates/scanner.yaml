@@ -1,5 +1,4 @@
-{{- /* After `helm upgrade --reuse-values`, the section may be missing. */ -}}
-{{- $scanner := .Values.scanner | default dict -}}
+{{- $scanner := .Values.scanner -}}
 {{- if $scanner.enabled -}}
 {{- $v := .Values -}}
 {{- $url := printf "http://%s.%s.svc.%s:%d" (include "longshore.fullname" .) .Release.Namespace $v.clusterDomain (int $v.service.port) -}}
