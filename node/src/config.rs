@@ -9,10 +9,10 @@ mod example;
 mod files;
 mod import;
 pub mod keys;
-mod legacy;
 pub mod reader;
 mod redact;
 pub mod reload;
+mod removed;
 pub mod schema;
 mod source;
 pub mod value;
@@ -57,7 +57,7 @@ pub(crate) enum LoadMode {
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoadedConfig {
     pub config: Config,
-    /// Deprecated keys, risky settings, and unknown keys where they are allowed.
+    /// Risky settings, and unknown keys where they are allowed.
     pub warnings: Vec<Diagnostic>,
     /// The file has no key, although the environment may set some.
     pub is_file_empty: bool,
@@ -136,23 +136,17 @@ impl Config {
         mode: LoadMode,
     ) -> Result<LoadedConfig, ConfigErrors> {
         let mut reader = Reader::new(keys::SECTIONS, file, text, environment);
-        let mut config = Config::read(&mut reader);
-        let (mut errors, mut warnings) = (std::mem::take(&mut reader.errors), std::mem::take(&mut reader.warnings));
+        let config = Config::read(&mut reader);
+        let mut errors = std::mem::take(&mut reader.errors);
+        let mut warnings = Vec::new();
         let with_disk = matches!(mode, LoadMode::Start | LoadMode::Check(_));
-        if let Some(config) = &mut config {
-            warnings.extend(legacy::apply_deprecated(config, &reader));
+        if let Some(config) = &config {
             warnings.extend(check::redirect_warning(config, &reader));
             errors.extend(check::rules(config, &reader));
             warnings.extend(backup::unused_warning(config, &reader));
             errors.extend(backup::rules(config, &reader));
             errors.extend(import::rules(config, &reader));
             errors.extend(bootstrap::rules(config, &reader));
-            let violations = check::newer_rules(config, &reader, with_disk);
-            let is_exempt = !violations.is_empty()
-                && !matches!(mode, LoadMode::Parse)
-                && legacy::is_member_without_certificates(&config.storage.data);
-            let list = if is_exempt { &mut warnings } else { &mut errors };
-            list.extend(violations);
             match mode {
                 LoadMode::Parse | LoadMode::Reload => {}
                 LoadMode::Start => warnings.extend(files::check_optional(config, &reader)),

@@ -53,9 +53,13 @@ impl Backup {
 pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     let (backup, mut errors) = (&config.backup, Vec::new());
     let mut report = |key: &str, problem: &str, remedy: &str| errors.push(reader.diagnostic(key, problem, remedy));
-    for (key, span) in [("backup.interval", backup.interval.0), ("backup.timeout", backup.timeout.0)] {
-        if !(Duration::from_secs(1)..=Duration::from_hours(365 * 24)).contains(&span) {
-            report(key, &format!("{} is out of range", humantime::format_duration(span)), "set 1 s to 365 days");
+    for (key, span) in [("backup.interval", backup.interval), ("backup.timeout", backup.timeout)] {
+        if !(Duration::from_secs(1)..=Duration::from_hours(365 * 24)).contains(&span.0) {
+            report(
+                key,
+                &format!("{} is out of range", domain::units::exact_duration(span.as_ms())),
+                "set 1 s to 365 days",
+            );
         }
     }
     if backup.keep.0 > KEEP_MAX {

@@ -85,10 +85,10 @@ mod tests {
     }
 
     #[test]
-    fn unknown_variable_in_a_new_section_only_warns() {
+    fn unknown_variable_is_an_error() {
         let environment = [("LONGSHORE_BOOTSTRAP_MOD".to_owned(), "join".to_owned())];
-        let loaded = Config::parse("node.toml", "", &environment, false, false).expect("accepted");
-        assert_eq!(loaded.warnings[0].remedy, "did you mean bootstrap.mode?");
+        let errors = Config::parse("node.toml", "", &environment, false, false).expect_err("refused");
+        assert_eq!(errors.list[0].remedy, "did you mean bootstrap.mode?");
     }
 
     #[test]

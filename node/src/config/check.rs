@@ -5,10 +5,11 @@ use std::path::Path;
 use std::{fs, io};
 
 use domain::limits::{BODY_IDLE_MS_MAX, MANIFEST_BYTES_MAX, RESERVE_BYTES_MIN};
+use state::FORMAT_LEVEL_MIN;
 
-use super::describe_io_error;
 use super::keys::Config;
 use super::reader::{Diagnostic, Reader};
+use super::{describe_io_error, removed};
 
 /// Lower bound for client timeouts.
 const CLIENT_WAIT_MS_MIN: u64 = 1000;
@@ -19,6 +20,9 @@ const CONCURRENCY_MAX: u64 = 1_000_000;
 pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     let mut errors = check_listeners(config, reader);
     errors.extend(check_tls(config, reader));
+    errors.extend(check_plain_http(config, reader));
+    errors.extend(check_format_level(config, reader));
+    errors.extend(check_log_targets(config, reader));
     let mut report = |key: &str, problem: String, remedy: &str| errors.push(reader.diagnostic(key, problem, remedy));
     let http = &config.http;
     let idle_ms = http.body_idle_max.as_ms();
@@ -60,26 +64,32 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     errors
 }
 
-/// Rules that the first release did not have. They must not keep one of its nodes from starting.
-pub(super) fn newer_rules(config: &Config, reader: &Reader, with_disk: bool) -> Vec<Diagnostic> {
-    let (http, mut errors) = (&config.http, Vec::new());
+fn check_plain_http(config: &Config, reader: &Reader) -> Option<Diagnostic> {
+    let http = &config.http;
     let has_tls = http.certificate.is_some() || http.key.is_some() || http.cluster_certificate;
     // Security control: plain-http-opt-in
-    if !has_tls && !http.plain && !http.listen.ip().is_loopback() {
-        let problem = format!("{} is reachable from other machines, but TLS is not configured", http.listen);
-        let remedy =
-            "set http.certificate and http.key, or set http.plain = true behind a TLS proxy or on a trusted network";
-        errors.push(reader.diagnostic("http.listen", problem, remedy));
+    if has_tls || http.plain || http.listen.ip().is_loopback() {
+        return None;
     }
-    if with_disk
-        && let Some(reserve) = config.storage.reserve_bytes.filter(|reserve| reserve.0 < RESERVE_BYTES_MIN)
-        && device(&config.storage.data) == device(&config.blobs_directory())
-    {
-        let problem =
-            format!("{} bytes is too little for the Raft log and state, which share a disk with the blobs", reserve.0);
-        errors.push(reader.diagnostic("storage.reserve_bytes", problem, "set at least 64MiB"));
-    }
-    errors
+    let problem = format!("{} is reachable from other machines, but TLS is not configured", http.listen);
+    let remedy =
+        "set http.certificate and http.key, or set http.plain = true behind a TLS proxy or on a trusted network";
+    Some(reader.diagnostic("http.listen", problem, remedy))
+}
+
+fn check_format_level(config: &Config, reader: &Reader) -> Option<Diagnostic> {
+    let level = config.raft.format_level_max.filter(|level| level.0 < u64::from(FORMAT_LEVEL_MIN))?;
+    let problem =
+        format!("{} is below {FORMAT_LEVEL_MIN}, the lowest level at which this release accepts writes", level.0);
+    let remedy = format!("remove the key, or set {FORMAT_LEVEL_MIN}; see docs/operating/upgrades.md");
+    Some(reader.diagnostic("raft.format_level_max", problem, &remedy))
+}
+
+/// The log filter accepts any target, so it would ignore a removed one.
+fn check_log_targets(config: &Config, reader: &Reader) -> Option<Diagnostic> {
+    let (target, replacement) = removed::find_log_target(&config.log.level.0)?;
+    let problem = format!("the target {target} is no longer supported");
+    Some(reader.diagnostic("log.level", problem, &format!("use {replacement} instead")))
 }
 
 /// Go clients keep the `Authorization` header when they are redirected to the same host name or to a subdomain of it.
@@ -128,8 +138,7 @@ fn check_listeners(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     listens.extend(config.dns.listen.map(|listen| ("dns", listen)));
     for (index, (section, address)) in listens.iter().enumerate().filter(|(_, (_, address))| address.port() != 0) {
         if let Some((other, _)) = listens[..index].iter().find(|(_, other)| other == address) {
-            let problem =
-                format!("{address} is already used by {}", config.names.as_written(&format!("{other}.listen")));
+            let problem = format!("{address} is already used by {other}.listen");
             report(&format!("{section}.listen"), problem, "give each listener its own port");
         }
     }
@@ -163,6 +172,13 @@ pub(super) fn disks(config: Option<&Config>, reader: &Reader) -> Vec<Diagnostic>
         }
     }
     let Some(config) = config else { return errors };
+    if let Some(reserve) = config.storage.reserve_bytes.filter(|reserve| reserve.0 < RESERVE_BYTES_MIN)
+        && device(&config.storage.data) == device(&config.blobs_directory())
+    {
+        let problem =
+            format!("{} bytes is too little for the Raft log and state, which share a disk with the blobs", reserve.0);
+        errors.push(reader.diagnostic("storage.reserve_bytes", problem, "set at least 64MiB"));
+    }
     if let (Some(chain), Some(key)) = (&config.http.certificate, &config.http.key)
         && let Err(error) = tls::CertificatePair::read(chain, key)
     {

@@ -11,7 +11,7 @@ use domain::{AvailabilityZone, Coordinates, Durability, MemberName, RegionName};
 use super::reader::Reader;
 use super::reload::{ConfigChanges, RELOADABLE_KEYS};
 use super::schema::Preset::{Set, Unset};
-use super::schema::{Key, KeyNames, Section, WrittenValues};
+use super::schema::{Key, Section, WrittenValues};
 use super::value::{
     AbsolutePaths, Addresses, Bandwidth, BootstrapMode, BucketUrls, ByteSize, Count, Endpoint, HostPort, HostPorts,
     Hosts, Interval, LogFormat, LogLevel, Networks, OtlpProtocol, Programs, Ratio, Span, StaleHead, UnixMillis, Url,
@@ -22,7 +22,7 @@ macro_rules! sections {
     ($(
         $(#[doc = $doc:literal])+
         $struct:ident in $section:ident {
-            $($(#[doc = $key_doc:literal])+ $key:ident: $type:ty = $preset:expr $(, alias $alias:literal)?;)+
+            $($(#[doc = $key_doc:literal])+ $key:ident: $type:ty = $preset:expr;)+
         }
     )+) => {
         $(
@@ -38,7 +38,6 @@ macro_rules! sections {
                     doc: &[$($doc),+],
                     keys: &[$(Key {
                         path: concat!(stringify!($section), ".", stringify!($key)),
-                        aliases: &[$($alias)?],
                         type_name: <$type>::NAME,
                         name: stringify!($key),
                         doc: &[$($key_doc),+],
@@ -52,10 +51,10 @@ macro_rules! sections {
                     Some($struct { $($key: $key?),+ })
                 }
 
-                fn apply_reloadable(&mut self, newer: &Self, names: &KeyNames, changes: &mut ConfigChanges) {
+                fn apply_reloadable(&mut self, newer: &Self, changes: &mut ConfigChanges) {
                     $(
                         let key = concat!(stringify!($section), ".", stringify!($key));
-                        if self.$key != newer.$key && changes.record(key, names) {
+                        if self.$key != newer.$key && changes.record(key) {
                             self.$key = newer.$key.clone();
                         }
                     )+
@@ -67,22 +66,20 @@ macro_rules! sections {
         #[derive(Clone, Debug, PartialEq)]
         pub struct Config {
             $($(#[doc = $doc])+ pub $section: $struct,)+
-            pub(crate) names: KeyNames,
             pub(super) written: WrittenValues,
         }
 
         impl Config {
             pub(super) fn read(reader: &mut Reader) -> Option<Self> {
                 $(let $section = $struct::read(reader);)+
-                Some(Config { $($section: $section?,)+ names: reader.names.clone(), written: reader.written_values() })
+                Some(Config { $($section: $section?,)+ written: reader.written_values() })
             }
 
             /// Copies the reloadable keys from `newer`, and returns all keys that differ.
             pub fn apply_reloadable(&mut self, newer: &Config) -> ConfigChanges {
                 let mut changes = ConfigChanges::default();
-                self.names.0.extend(&newer.names.0);
                 self.written.copy_from(&newer.written, RELOADABLE_KEYS);
-                $(self.$section.apply_reloadable(&newer.$section, &self.names, &mut changes);)+
+                $(self.$section.apply_reloadable(&newer.$section, &mut changes);)+
                 changes
             }
         }
@@ -123,8 +120,6 @@ sections! {
         /// Maximum number of concurrent pushes. Further pushes are queued like pulls. Unset: derived from the memory
         /// and open-file limits.
         pushes_max: Option<Count> = Unset("512");
-        /// Deprecated. The default for both `pulls_max` and `pushes_max`.
-        requests_max: Option<Count> = Unset("1024");
         /// Maximum number of additional requests that are waiting for a revision, a linearizable read, data from
         /// another region or blob durability. Further requests get 429, or 503 for a manifest whose blobs are still
         /// replicating. Unset: `connections_max`.
@@ -133,9 +128,9 @@ sections! {
         manifests_bytes_max: ByteSize = Set("\"64MiB\"");
         /// Idle timeout for request bodies, from 1 s to 5 min. After a timeout an upload keeps the bytes received,
         /// unless the chunk had a Content-Range.
-        body_idle_max: Span = Set("\"60s\""), alias "http.body_idle_ms_max";
+        body_idle_max: Span = Set("\"60s\"");
         /// Close the connection if the client reads nothing of a response for this long. At least 1 s.
-        write_stall_max: Span = Set("\"60s\""), alias "http.write_stall_ms_max";
+        write_stall_max: Span = Set("\"60s\"");
         /// Proxies and load balancers whose `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host`
         /// headers are honoured. Behind any other proxy, all clients share one client's limits, and the access log
         /// shows the proxy's address. Network grants never apply to these addresses. List no TCP load balancer here.
@@ -148,16 +143,16 @@ sections! {
         idle_max: Option<Span> = Unset("\"11m\"");
         /// How long a node without quorum keeps authorizing clients from its last known permissions. After that,
         /// requests get 503. Unset: no limit.
-        stale_permissions_max: Option<Span> = Unset("\"1h\""), alias "http.stale_rights_ms_max";
+        stale_permissions_max: Option<Span> = Unset("\"1h\"");
         /// CA certificates (PEM) to trust for connections to OIDC identity providers, in addition to the system's.
-        issuer_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/issuers.pem\""), alias "http.issuer_authorities";
+        issuer_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/issuers.pem\"");
     }
 
     /// A separate listener for /metrics, /healthz and /readyz, which registry clients cannot overload.
     Metrics in metrics {
         /// Address of the metrics listener. Port 0 picks a free port and logs it. Unset: 127.0.0.1:5100, or a free port
         /// if that is in use.
-        listen: Option<SocketAddr> = Unset("\"127.0.0.1:5100\""), alias "operator.listen";
+        listen: Option<SocketAddr> = Unset("\"127.0.0.1:5100\"");
     }
 
     /// The gRPC listener for other nodes and cluster-cli.
@@ -195,7 +190,7 @@ sections! {
         server_addresses: Addresses = Set("[]");
         /// Response rate limit: UDP responses per second to one network. Above it, resolvers must use TCP or DNS
         /// cookies.
-        rate_limit: Count = Set("1000"), alias "dns.answers_max";
+        rate_limit: Count = Set("1000");
         /// Measure the round-trip time of registry clients, and direct a network to another region if that is clearly
         /// faster.
         round_trips: bool = Set("true");
@@ -210,7 +205,7 @@ sections! {
     /// The region's location, which is shown to operators and used to compute distances.
     Region in region {
         /// Latitude and longitude in degrees. A location passed to `init` or `join` takes precedence.
-        location: Option<Coordinates> = Unset("\"48.86,2.35\""), alias "region.place";
+        location: Option<Coordinates> = Unset("\"48.86,2.35\"");
     }
 
     /// How a node that is not in a cluster yet gets into one (docs/operating/bootstrap.md). These keys can
@@ -290,7 +285,7 @@ sections! {
         /// file's only profile.
         bucket_profile: Option<String> = Unset("\"registry\"");
         /// CA bundle (PEM) for the object store. Unset: the system trust store.
-        bucket_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/minio.crt\""), alias "storage.bucket_authorities";
+        bucket_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/minio.crt\"");
         /// Cache blobs pulled from the bucket on the local disk, up to `cache_bytes`.
         bucket_cached: bool = Set("false");
         /// Clients in these networks are redirected to the bucket for blobs of 4 MiB or more, with a presigned URL
@@ -308,7 +303,7 @@ sections! {
         hot_bytes: Option<ByteSize> = Unset("\"128MiB\"");
         /// Time that `init` and `join` may spend creating the 4,096 directories of a new disk store, which speeds up
         /// the first pushes. "0s" skips this, which suits short-lived regions.
-        prefixes_max: Span = Set("\"2s\""), alias "storage.prefixes_ms_max";
+        prefixes_max: Span = Set("\"2s\"");
         /// Cache size of the node's local index of blobs.
         index_cache_bytes: ByteSize = Set("\"4MiB\"");
         /// Read rate of the scrub, which checks stored blobs for bit rot when the disk is otherwise idle.
@@ -390,19 +385,19 @@ sections! {
         snapshot_every: Count = Set("10000");
         /// Maximum size of the Raft log.
         log_bytes_max: ByteSize = Set("\"512MiB\"");
-        /// Highest metadata format level that this node accepts. Pinning one node to the current level keeps a rollback
-        /// possible after an upgrade. Unset: the highest level that this release supports.
-        format_level_max: Option<Count> = Unset("1");
+        /// Highest metadata format level that this node accepts, at least 20. Pinning one node to the current level
+        /// keeps a rollback possible after an upgrade. Unset: the highest level that this release supports.
+        format_level_max: Option<Count> = Unset("20");
     }
 
     /// Read consistency (docs/internals/consistency.md).
     Reads in reads {
         /// How long a pull waits for a linearizable read before it is served from local state and marked stale. Unset:
         /// 1 s (lan), 3 s (wan), or in between (auto).
-        strict_wait_max: Option<Span> = Unset("\"1s\""), alias "reads.strict_wait_ms_max";
+        strict_wait_max: Option<Span> = Unset("\"1s\"");
         /// How long a request that cannot be served stale waits for a leader failover. Unset: 3 s (lan), 10 s (wan),
         /// or in between (auto).
-        failover_wait_max: Option<Span> = Unset("\"3s\""), alias "reads.failover_wait_ms_max";
+        failover_wait_max: Option<Span> = Unset("\"3s\"");
         /// "on": this node serves linearizable reads locally under a lease, and writes wait for it. "leader": it does
         /// so only as the leader, and otherwise needs one round trip. "off": as the leader, it confirms each read with
         /// a quorum and grants no leases. Use "off" on all nodes if machines and their clocks can be paused for
@@ -420,12 +415,12 @@ sections! {
     Writes in writes {
         /// How long the blobs of a pushed manifest are replicated with priority while they are not durable. Also
         /// the longest that a push waits beyond the default of `response_max`.
-        durability_wait_max: Span = Set("\"15min\""), alias "writes.durability_wait_ms_max";
+        durability_wait_max: Span = Set("\"15min\"");
         /// Longest time from the last byte of a registry request to its response, at least 5 s. Docker 29 and
         /// containerd 2.3 give up after 30 s. Raise it only if all clients wait longer. Unset: 19 s, but a push that
         /// makes progress may wait longer if it comes from dockerd's classic image store, or is part of a burst
         /// (docs/operating/replication.md).
-        response_max: Option<Span> = Unset("\"19s\""), alias "writes.response_ms_max";
+        response_max: Option<Span> = Unset("\"19s\"");
     }
 
     /// Upload sessions.
@@ -453,13 +448,6 @@ sections! {
         /// Overrides `bandwidth` by weekday and UTC time. The first match applies:
         /// ["mon-fri 08:00-18:00 20MB/s", "sat-sun none"].
         bandwidth_hours: BandwidthSchedule = Set("[]");
-    }
-
-    /// Garbage collection.
-    Gc in gc {
-        /// Deprecated: use `cluster-cli policy set / --gc-grace`. While that policy has its default of 24 h, the
-        /// leader sets it to this.
-        grace: Option<Span> = Unset("\"24h\"");
     }
 
     /// Logs on standard error.
@@ -508,14 +496,14 @@ sections! {
     Shutdown in shutdown {
         /// How long the node keeps serving after SIGTERM or SIGINT while /readyz returns 503, so that load balancers
         /// can react. "0s" disables the delay. `leave` waits twice the value that the leader started with.
-        lame_duck: Span = Set("\"5s\""), alias "shutdown.lame_duck_ms";
+        lame_duck: Span = Set("\"5s\"");
         /// With the built-in DNS server, that delay is extended until cached DNS answers expire (the TTL plus 3 s), up
         /// to this limit.
-        resolvers_max: Span = Set("\"35s\""), alias "shutdown.resolvers_ms_max";
+        resolvers_max: Span = Set("\"35s\"");
         /// Longest wait for running requests after SIGTERM or SIGINT. Moving open uploads to other nodes may take as
         /// long again.
-        drain_max: Span = Set("\"8s\""), alias "shutdown.drain_ms_max";
+        drain_max: Span = Set("\"8s\"");
         /// Longest wait for other members to fetch blobs that only this one holds. "0s" disables the wait.
-        handover_max: Span = Set("\"30s\""), alias "shutdown.handover_ms_max";
+        handover_max: Span = Set("\"30s\"");
     }
 }

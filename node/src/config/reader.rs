@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::text::escape;
 use toml::de::{DeTable, DeValue};
 
-use super::schema::{self, KeyNames, Preset, Section, WrittenValues};
+use super::removed;
+use super::schema::{self, Preset, Section, WrittenValues};
 use super::value::{RawValue, Value};
 
 /// Maximum length of a string in a value.
@@ -14,8 +15,6 @@ const VALUE_BYTES_MAX: usize = 64 * 1024;
 pub(super) const DIAGNOSTICS_SHOWN_MAX: usize = 100;
 /// Maximum length of a key or value quoted in a message.
 const QUOTED_CHARS_MAX: usize = 80;
-/// Earlier releases ignored all variables of these sections, so an unknown one must not keep a node from starting.
-const NEWER_SECTIONS: [&str; 3] = ["backup", "bootstrap", "tracing"];
 /// Kubernetes fills these from pod labels, and sets an empty variable if the label is missing.
 const UNSET_IF_EMPTY: [&str; 2] = ["bootstrap.member", "bootstrap.zone"];
 
@@ -56,7 +55,6 @@ impl Diagnostic {
 struct RawEntry {
     raw: RawValue,
     location: String,
-    is_variable: bool,
 }
 
 /// The raw values of a configuration, indexed by `section.key`.
@@ -67,12 +65,11 @@ pub struct Reader {
     /// Byte offsets of the line feeds in the file.
     line_ends: Vec<usize>,
     entries: BTreeMap<&'static str, RawEntry>,
-    pub(super) names: KeyNames,
-    /// Syntax errors and invalid values.
+    /// Syntax errors, removed keys and invalid values.
     pub errors: Vec<Diagnostic>,
     /// Unknown keys.
     pub unknown: Vec<Diagnostic>,
-    pub(super) warnings: Vec<Diagnostic>,
+    has_removed_key: bool,
 }
 
 impl Reader {
@@ -115,7 +112,7 @@ impl Reader {
 
     /// True if no key is set, whether known or not.
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.unknown.is_empty()
+        self.entries.is_empty() && self.unknown.is_empty() && !self.has_removed_key
     }
 
     pub(super) fn written_values(&self) -> WrittenValues {
@@ -131,31 +128,24 @@ impl Reader {
     /// Builds a diagnostic that points at a key, or just at the file if the key is not set.
     pub(super) fn diagnostic(&self, path: &str, problem: impl Into<String>, remedy: &str) -> Diagnostic {
         let location = self.entries.get(path).map_or(&self.file, |entry| &entry.location);
-        Diagnostic::new(location, self.names.as_written(path), problem, remedy)
+        Diagnostic::new(location, path, problem, remedy)
     }
 
+    /// Includes the sections of removed keys, which may stay in a file as long as they are empty.
     fn is_section(&self, name: &str) -> bool {
-        schema::paths(self.sections).any(|(path, _)| path.split('.').next() == Some(name))
+        let mut paths = schema::keys(self.sections).map(|key| key.path).chain(removed::paths());
+        paths.any(|path| path.split('.').next() == Some(name))
     }
 
-    /// Stores the value of the key or alias `path`. Returns false if there is no such key.
-    fn insert(&mut self, path: &str, mut raw: RawValue, location: &str) -> bool {
-        let Some((path, key)) = schema::paths(self.sections).find(|(known, _)| *known == path) else { return false };
-        let is_variable = matches!(raw, RawValue::Variable(_));
-        // The old names of durations include their unit.
-        if path.contains("_ms")
-            && let Some(Ok(ms)) = raw.integer().map(u64::try_from)
-        {
-            raw = RawValue::Text(format!("{ms}ms"));
+    /// Stores the value of the key `path`, or records an error if that key was removed. Returns false if it is unknown.
+    fn insert(&mut self, path: &str, raw: RawValue, location: &str) -> bool {
+        if let Some(remedy) = removed::key_remedy(path, &raw) {
+            self.errors.push(Diagnostic::new(location, path, "is no longer supported", &remedy));
+            self.has_removed_key = true;
+            return true;
         }
-        let other_path = self.names.0.insert(key.path, path).filter(|other| *other != path);
-        let other = self.entries.insert(key.path, RawEntry { raw, location: location.to_owned(), is_variable });
-        if let (Some(other), Some(other_path)) = (other, other_path)
-            && other.is_variable == is_variable
-        {
-            let problem = format!("is the same setting as {other_path} ({})", other.location);
-            self.errors.push(Diagnostic::new(location, path, problem, &format!("keep only {}", key.path)));
-        }
+        let Some(key) = schema::keys(self.sections).find(|key| key.path == path) else { return false };
+        self.entries.insert(key.path, RawEntry { raw, location: location.to_owned() });
         true
     }
 
@@ -200,17 +190,12 @@ impl Reader {
             let Some((section, name)) = rest.split_once('_').filter(|(section, _)| self.is_section(section)) else {
                 continue;
             };
-            // Kubernetes sets variables for each service, and earlier releases ignored all of LONGSHORE_METRICS_*.
-            let may_be_foreign = name.contains("service_") || name.starts_with("port") || section == "metrics";
             let path = format!("{section}.{name}");
             if value.is_empty() && UNSET_IF_EMPTY.contains(&path.as_str()) {
                 continue;
             }
-            if !self.insert(&path, RawValue::Variable(value.clone()), variable) && !may_be_foreign {
+            if !self.insert(&path, RawValue::Variable(value.clone()), variable) && !is_service_link(name, value) {
                 self.record_unknown(variable.clone(), path);
-                if NEWER_SECTIONS.contains(&section) {
-                    self.warnings.extend(self.unknown.pop());
-                }
             }
         }
     }
@@ -258,28 +243,20 @@ fn convert(value: &DeValue<'_>) -> RawValue {
     }
 }
 
+/// True for the variables that Kubernetes sets for a Service such as `longshore-peer-1`: `…_SERVICE_HOST`,
+/// `…_SERVICE_PORT`, `…_PORT=tcp://10.0.0.1:7000` and `…_PORT_7000_TCP_ADDR`. `name` is the part after the section.
+fn is_service_link(name: &str, value: &str) -> bool {
+    let is_port =
+        name.starts_with("port") || name.contains("_port_") || (name.ends_with("_port") && value.contains("://"));
+    is_port || name.contains("service_")
+}
+
 /// Suggests a known key with a similar spelling, or with the same name in another section.
 fn suggest_key(sections: &'static [Section], key: &str) -> Option<&'static str> {
     let (distance, nearest) =
-        schema::paths(sections).map(|(path, known)| (edit_distance(key, path), known.path)).min()?;
-    match schema::paths(sections).find(|(path, _)| path.rsplit('.').next() == key.rsplit('.').next()) {
-        Some((_, same_name)) if distance > 2 => Some(same_name.path),
+        schema::keys(sections).map(|known| (strsim::levenshtein(key, known.path), known.path)).min()?;
+    match schema::keys(sections).find(|known| Some(known.name) == key.rsplit('.').next()) {
+        Some(same_name) if distance > 2 => Some(same_name.path),
         _ => (distance <= (1 + key.len() / 4).max(2)).then_some(nearest),
     }
-}
-
-/// Levenshtein distance.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }

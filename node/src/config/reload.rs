@@ -1,7 +1,5 @@
 //! The keys that a running node reloads on SIGHUP or `cluster-cli node reload`.
 
-use super::schema::KeyNames;
-
 pub const RELOADABLE_KEYS: &[&str] = &[
     "http.connections_max",
     "http.pulls_max",
@@ -35,7 +33,7 @@ pub const RELOADABLE_KEYS: &[&str] = &[
     "shutdown.handover_max",
 ];
 
-/// The keys that differ between the running configuration and a newer one, named as the user wrote them.
+/// The keys that differ between the running configuration and a newer one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigChanges {
     /// Changes that took effect immediately.
@@ -46,10 +44,10 @@ pub struct ConfigChanges {
 
 impl ConfigChanges {
     /// Records a changed key. Returns true if it is reloadable.
-    pub(super) fn record(&mut self, key: &'static str, names: &KeyNames) -> bool {
+    pub(super) fn record(&mut self, key: &'static str) -> bool {
         let is_reloadable = RELOADABLE_KEYS.contains(&key);
         let list = if is_reloadable { &mut self.applied } else { &mut self.after_restart };
-        list.push(names.as_written(key));
+        list.push(key);
         is_reloadable
     }
 }

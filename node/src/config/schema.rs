@@ -18,8 +18,6 @@ pub enum Preset {
 pub struct Key {
     /// `section.name`.
     pub path: &'static str,
-    /// The paths that earlier releases used. They are accepted without a warning.
-    pub aliases: &'static [&'static str],
     pub type_name: &'static str,
     pub name: &'static str,
     /// Lines of help text.
@@ -34,23 +32,6 @@ pub struct Section {
     /// Lines of help text.
     pub doc: &'static [&'static str],
     pub keys: &'static [Key],
-}
-
-/// The name under which each key was set, by path, so that messages can use the same name.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct KeyNames(pub(super) BTreeMap<&'static str, &'static str>);
-
-impl KeyNames {
-    pub(crate) fn as_written<'a>(&self, path: &'a str) -> &'a str {
-        self.0.get(path).copied().unwrap_or(path)
-    }
-}
-
-/// Configurations that differ only in their use of aliases are equal.
-impl PartialEq for KeyNames {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 /// The values that the file and the environment set, by path.
@@ -71,8 +52,7 @@ impl PartialEq for WrittenValues {
     }
 }
 
-/// Every accepted path, including aliases, with the key that it sets.
-pub(super) fn paths(sections: &'static [Section]) -> impl Iterator<Item = (&'static str, &'static Key)> {
-    let keys = sections.iter().flat_map(|section| section.keys);
-    keys.flat_map(|key| key.aliases.iter().chain([&key.path]).map(move |path| (*path, key)))
+/// The keys of all sections.
+pub(super) fn keys(sections: &'static [Section]) -> impl Iterator<Item = &'static Key> {
+    sections.iter().flat_map(|section| section.keys)
 }

@@ -1,7 +1,7 @@
 //! Tests of configuration parsing, validation and error reporting.
 
-mod aliases;
 pub(crate) mod reference;
+mod removed;
 
 use super::keys::SECTIONS;
 use super::schema::Preset;
@@ -131,8 +131,8 @@ fn bucket_endpoint_may_have_path() {
 fn parses_sizes_durations_and_coordinates() {
     let config = parse(
         "[storage]\nreserve_bytes = \"2GiB\"\n[raft]\nlog_bytes_max = 1_000\n[replication]\nbandwidth = \"10MB/s\"\n\
-         [reads]\nstrict_wait_ms_max = 250\nfailover_wait_ms_max = \"3s\"\n[upload]\nexpiry = \"7d\"\n\
-         [region]\nplace = \"48.8566, -2.5\"\n[http]\npublic_url = \"https://r.example.com/\"",
+         [reads]\nstrict_wait_max = \"250ms\"\nfailover_wait_max = \"3s\"\n[upload]\nexpiry = \"7d\"\n\
+         [region]\nlocation = \"48.8566, -2.5\"\n[http]\npublic_url = \"https://r.example.com/\"",
     );
     let config = config.unwrap().config;
     assert_eq!(config.storage.reserve_bytes.map(|size| size.0), Some(2 << 30));
@@ -156,8 +156,8 @@ fn rejects_invalid_values() {
         "[upload]\nexpiry = \"soon\"",
         "[replication]\nbandwidth = \"10MB\"",
         "[replication]\nfetches_max = 0",
-        "[region]\nplace = \"91,0\"",
-        "[region]\nplace = \"NaN,0\"",
+        "[region]\nlocation = \"91,0\"",
+        "[region]\nlocation = \"NaN,0\"",
         "[http]\npublic_url = \"registry.example.com\"",
         "[http]\npublic_url = \"https://registry.example.com/v2\"",
         "[peer]\naddress = \"paris\"",
@@ -170,9 +170,9 @@ fn rejects_invalid_values() {
         "[http]\npulls_max = 0",
         "[http]\nconnections_max = 10000000",
         "[http]\nmanifests_bytes_max = \"1MiB\"",
-        "[http]\nbody_idle_ms_max = 10",
-        "[http]\nbody_idle_ms_max = \"10min\"",
-        "[http]\nwrite_stall_ms_max = 0",
+        "[http]\nbody_idle_max = '10ms'",
+        "[http]\nbody_idle_max = \"10min\"",
+        "[http]\nwrite_stall_max = '0s'",
         "[http]\nidle_max = '0s'",
         "[upload]\nchunk_bytes_min = \"some\"",
     ] {
@@ -331,12 +331,11 @@ fn common_spellings_give_the_same_configuration() {
         ("storage.cache_bytes", "'1024'", "1024"),
         ("http.pulls_max", "'2000'", "2000"),
         ("upload.expiry", "'7days'", "'7d'"),
-        ("shutdown.drain_ms_max", "'1m30s'", "90000"),
+        ("shutdown.drain_max", "'1m30s'", "'90s'"),
         ("replication.bandwidth", "'10mb/s'", "'10MB/s'"),
         ("replication.bandwidth_hours", "['Sat-Sun None']", "['sat-sun none']"),
         ("raft.profile", "'WAN'", "'wan'"),
         ("log.level", "'INFO, blobs = Warning'", "'info,blobs=warn'"),
-        ("log.level", "'metadata=debug'", "'consensus=debug,state=debug'"),
     ] {
         assert_eq!(parse(&format!("{key} = {typed}")).unwrap(), parse(&format!("{key} = {plain}")).unwrap());
     }
@@ -375,33 +374,62 @@ fn keys_of(errors: &[Diagnostic]) -> Vec<&str> {
 }
 
 #[test]
-fn deprecated_keys_apply_with_a_warning() {
-    let file = parse("[http]\nrequests_max = 9\npushes_max = 3\n[gc]\ngrace = '7d'");
-    let variables = [("LONGSHORE_HTTP_REQUESTS_MAX", "9"), ("LONGSHORE_GC_GRACE", "7d")];
-    for loaded in [file, parse_with("[http]\npushes_max = 3\n[gc]", &variables)] {
-        let LoadedConfig { config, warnings, .. } = loaded.unwrap();
-        assert_eq!([config.http.pulls_max, config.http.pushes_max].map(|count| count.unwrap().0), [9, 3]);
-        assert_eq!(config.gc.grace.unwrap().0.as_secs(), 604_800);
-        assert_eq!(keys_of(&warnings), ["http.requests_max", "gc.grace"]);
+fn duration_needs_a_unit() {
+    for result in [parse("shutdown.drain_max = 8000"), parse_with("", &[("LONGSHORE_SHUTDOWN_DRAIN_MAX", "8000")])] {
+        assert!(result.unwrap_err().list[0].remedy.contains("with a unit"));
     }
 }
 
 #[test]
-fn newer_rules_only_warn_an_existing_node_without_certificates() {
+fn format_level_below_the_minimum_is_refused() {
+    let read = |level: u32| parse(&format!("raft.format_level_max = {level}"));
+    assert_eq!(keys_of(&read(state::FORMAT_LEVEL_MIN - 1).unwrap_err().list), ["raft.format_level_max"]);
+    assert!(read(state::FORMAT_LEVEL_MIN).is_ok());
+}
+
+#[test]
+fn variables_of_other_programs_are_ignored() {
+    let others = ["ENDPOINTS", "HOME", "INSECURE", "OIDC_CLIENT_SECRET", "PROFILE", "TEST_SEED", "TOKEN"];
+    for name in others {
+        assert_eq!(parse_with("", &[(&format!("LONGSHORE_{name}"), "a")]), parse(""), "{name}");
+    }
+}
+
+#[test]
+fn variables_of_kubernetes_services_are_ignored() {
+    let links = [
+        ("SERVICE_HOST", "10.0.0.1"),
+        ("SERVICE_PORT", "80"),
+        ("SERVICE_PORT_PEER", "80"),
+        ("PORT", "tcp://10.0.0.1:80"),
+        ("PORT_80_TCP", "tcp://10.0.0.1:80"),
+        ("PORT_80_TCP_ADDR", "10.0.0.1"),
+        ("PORT_80_TCP_PORT", "80"),
+        ("PORT_80_TCP_PROTO", "tcp"),
+    ];
+    for service in ["", "_PARIS", "_PEER", "_PEER_1", "_DNS_TCP", "_METRICS_PARIS", "_BACKUP_STORE", "_OPERATOR", "_GC"]
+    {
+        for (suffix, value) in links {
+            let name = format!("LONGSHORE{service}_{suffix}");
+            assert_eq!(parse_with("", &[(&name, value)]), parse(""), "{name}");
+        }
+    }
+    for typo in ["LONGSHORE_METRICS_LISTEN_PORT", "LONGSHORE_METRICS_LISEN"] {
+        assert_eq!(parse_with("", &[(typo, "80")]).unwrap_err().list[0].location, typo);
+    }
+}
+
+#[test]
+fn member_without_certificates_gets_no_exemption() {
     let data = tempfile::tempdir().unwrap();
+    std::fs::write(data.path().join("identity"), "").unwrap();
     let text = format!(
         "[http]\nlisten = '0.0.0.0:5000'\npublic_url = 'http://r.example.com'\n[peer]\ninsecure = true\n\
          [storage]\ndata = {:?}\nreserve_bytes = 0",
         data.path()
     );
-    let read = |purpose| Config::parse_for("node.toml", &text, &[], false, purpose);
-    let broken = ["http.listen", "storage.reserve_bytes"];
-    assert_eq!(keys_of(&read(LoadMode::Start).unwrap_err().list), broken, "a new node");
-    std::fs::write(data.path().join("identity"), "").unwrap();
-    assert_eq!(keys_of(&read(LoadMode::Start).unwrap().warnings), broken);
-    assert!(read(LoadMode::Reload).is_ok());
-    std::fs::write(data.path().join("keys"), "").unwrap();
-    assert_eq!(keys_of(&read(LoadMode::Start).unwrap_err().list), broken, "a node with certificates");
+    let errors = Config::parse_for("node.toml", &text, &[], false, LoadMode::Start).unwrap_err();
+    assert_eq!(keys_of(&errors.list), ["http.listen", "storage.reserve_bytes"]);
 }
 
 #[test]

@@ -5,11 +5,11 @@ mod raw;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use consensus::{LeaseMode, Profile};
 use domain::bandwidth::{BandwidthSchedule, TimeWindow, parse_rate};
-use domain::{AvailabilityZone, Coordinates, Durability, MemberName, NodeId, RegionName, units};
+use domain::{AvailabilityZone, Coordinates, Durability, MemberName, NodeId, RegionName, calendar, units};
 use ipnet::IpNet;
 
 pub use self::raw::RawValue;
@@ -153,8 +153,7 @@ impl Value for UnixMillis {
     const ACCEPTS: &'static str = "a UTC time such as \"2027-01-31T12:00:00Z\"";
 
     fn read(raw: &RawValue) -> Option<Self> {
-        let time = humantime::parse_rfc3339(raw.text()?.trim()).ok()?;
-        Some(UnixMillis(Span(time.duration_since(UNIX_EPOCH).ok()?).as_ms()))
+        calendar::parse_rfc3339(raw.text()?.trim()).map(UnixMillis)
     }
 }
 
@@ -536,8 +535,6 @@ fn normalize_directive(text: &str) -> Option<String> {
     };
     Some(match module.trim() {
         "" => level.to_owned(),
-        // The first release had one crate for both.
-        "metadata" => format!("consensus={level},state={level}"),
         module => format!("{module}={level}"),
     })
 }

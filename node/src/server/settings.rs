@@ -68,7 +68,7 @@ pub(super) fn dns_settings(node_config: &Config) -> dns::Settings {
 }
 
 pub(super) fn replication_config(node_config: &Config) -> replication::Config {
-    let Config { raft, replication, storage, upload, gc, .. } = node_config;
+    let Config { raft, replication, storage, upload, .. } = node_config;
     let default_interval = if storage.bucket.is_some() { BUCKET_SCRUB_INTERVAL } else { DISK_SCRUB_INTERVAL };
     let scrub_every = storage.scrub_every.unwrap_or(default_interval);
     let base = match raft.profile {
@@ -82,7 +82,6 @@ pub(super) fn replication_config(node_config: &Config) -> replication::Config {
         upload_expiry_ms: upload.expiry.as_ms(),
         scrub_bandwidth: (!scrub_every.0.is_zero()).then_some(storage.scrub_bandwidth.0),
         scrub_every_ms: scrub_every.as_ms(),
-        legacy_grace_ms: gc.grace.map(Span::as_ms),
         // One period for load balancers to react, and one for the uploads that they sent meanwhile.
         leave_drain_ms: node_config.shutdown.lame_duck.as_ms().saturating_mul(2),
         leave_resolvers_ms_max: node_config.shutdown.resolvers_max.as_ms(),

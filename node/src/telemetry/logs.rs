@@ -94,8 +94,6 @@ const DEFAULT_FILTER: &str = "access=info,openraft=off,sled=error,h2=error,hyper
 
 /// A directive in `level` replaces the default for the same target.
 fn filter(level: &str) -> EnvFilter {
-    // `node::http` is an alias of the HTTP server's target. `node` matches that target as a prefix.
-    let level = level.replace("node::http", "node_http");
     EnvFilter::try_new(format!("{DEFAULT_FILTER},{level}"))
         .unwrap_or_else(|_| EnvFilter::new(format!("{DEFAULT_FILTER},info")))
 }
@@ -322,7 +320,7 @@ mod tests {
                 || tracing::enabled!(target: "node_http::listener", tracing::Level::DEBUG),
             )
         };
-        assert_eq!(["info,node=debug", "info,node::http=debug", "info"].map(is_enabled), [true, true, false]);
+        assert_eq!(["info,node=debug", "info,node_http=debug", "info"].map(is_enabled), [true, true, false]);
     }
 
     #[test]

@@ -59,7 +59,10 @@ pub(crate) async fn form_cluster(
         check_running(members)?;
         let phases = fetch_phases(members).await;
         match next_step(&phases) {
-            Step::Done => return Ok(()),
+            Step::Done => {
+                await_format_level(members).await;
+                return Ok(());
+            }
             Step::Wait if started.elapsed() > STARTUP_TIMEOUT => return Err(startup_timeout_error(members, &phases)),
             Step::Wait => tokio::time::sleep(POLL_INTERVAL).await,
             Step::Init(new) => {
@@ -86,6 +89,7 @@ async fn join(plan: &MemberPlan, member: &MemberPlan, mut report: impl FnMut(&st
     let address = member.peer_address();
     let endpoints = Endpoints::new(vec![address.clone()]).quiet();
     let cluster = endpoints.cluster().await?;
+    // Old data may not know member names yet.
     if plan.name != plan.region && is_format_level_rising(&cluster) {
         return Err(Failure::unavailable("the cluster has not raised its format level yet", "retry"));
     }
@@ -103,7 +107,18 @@ async fn join(plan: &MemberPlan, member: &MemberPlan, mut report: impl FnMut(&st
     join_node(&plan.peer_address(), JoinRequest { replace: replace.unwrap_or(0), ..request }).await.map(drop)
 }
 
-/// On the data of an earlier release, a sibling can join only once the leader has raised the format level.
+/// Waits until a cluster with old data accepts writes. After the timeout, the next write reports the cause.
+async fn await_format_level(members: &[MemberProcess]) {
+    let endpoints = Endpoints::new(members.iter().map(|member| member.plan.peer_address()).collect()).quiet();
+    let deadline = tokio::time::Instant::now() + STARTUP_TIMEOUT;
+    while tokio::time::Instant::now() < deadline
+        && endpoints.cluster().await.is_ok_and(|cluster| is_format_level_rising(&cluster))
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Old data opens at its old level, which the leader raises once every node has started.
 fn is_format_level_rising(cluster: &Cluster) -> bool {
     cluster.reachable_nodes().all(|node| node.format_level_max.is_some_and(|max| max > cluster.format_level))
 }

@@ -1,7 +1,6 @@
 //! Sets up the dev cluster's registry account, whose password is stored in the data directory.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use credentials::new_robot_secret;
 use domain::Role;
@@ -12,15 +11,11 @@ use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{fetch_access, set_principal};
 use crate::commands::role::set_role;
 use crate::output::errln;
-use crate::{Client, Endpoints, Exit, Failure, WRITE};
+use crate::{Client, Endpoints, Failure, WRITE};
 
 pub(crate) const USERNAME: &str = "dev";
 /// Relative to the data directory.
 const PASSWORD_FILE: &str = "login";
-
-/// On the data of an earlier release, roles work only once the leader has raised the format level.
-const ROLE_ATTEMPTS: u32 = 60;
-const ROLE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Creates the account if needed, and requires login unless `open` is set. The console needs the account in both cases.
 /// Returns the path of the password file.
@@ -42,19 +37,8 @@ pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) ->
     if access.login_required == open {
         endpoints.call(WRITE, &RequireLoginRequest { required: !open }, Client::require_login).await?;
     }
-    if let Err(failure) = assign_role(endpoints).await {
+    if let Err(failure) = set_role(endpoints, USERNAME, Role::Operate.name()).await {
         errln!("warning: {USERNAME} cannot change settings in the console: {}", failure.message);
     }
     Ok(path)
-}
-
-async fn assign_role(endpoints: &Endpoints) -> Result<u64, Failure> {
-    let assign = || set_role(endpoints, USERNAME, Role::Operate.name());
-    for _ in 1..ROLE_ATTEMPTS {
-        match assign().await {
-            Err(failure) if failure.exit == Exit::Refused => tokio::time::sleep(ROLE_RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-    assign().await
 }

@@ -162,10 +162,11 @@ impl MemberPlan {
         format!(
             "# Written by `cluster-cli dev` at every start.\n\
              [http]\nlisten = \"{}\"\ncertificate = {certificate}\nkey = {key}\nplain = true\n\n\
-             [operator]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n[region]\nplace = \"{}\"\n\n\
-             [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_ms_max = 0\n\n[raft]\nprofile = \"{profile}\"\n\n\
+             [metrics]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n\
+             [region]\nlocation = \"{}\"\n\n\
+             [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_max = \"0s\"\n\n[raft]\nprofile = \"{profile}\"\n\n\
              [import]\ndirectories = [\"/\"]\n\n\
-             [shutdown]\nlame_duck_ms = 0\nhandover_ms_max = 0\n",
+             [shutdown]\nlame_duck = \"0s\"\nhandover_max = \"0s\"\n",
             self.registry_address(),
             self.peer_address(),
             self.coordinates,
@@ -262,19 +263,19 @@ certificate = \"longshore-dev/registry.crt\"
 key = \"longshore-dev/registry.key\"
 plain = true
 
-[operator]
+[metrics]
 listen = \"127.0.0.1:0\"
 
 [peer]
 listen = \"127.0.0.1:7002\"
 
 [region]
-place = \"38.95,-77.45\"
+location = \"38.95,-77.45\"
 
 [storage]
 data = \"longshore-dev/virginia/data\"
 blobs = \"longshore-dev/virginia/blobs\"
-prefixes_ms_max = 0
+prefixes_max = \"0s\"
 
 [raft]
 profile = \"wan\"
@@ -283,8 +284,8 @@ profile = \"wan\"
 directories = [\"/\"]
 
 [shutdown]
-lame_duck_ms = 0
-handover_ms_max = 0
+lame_duck = \"0s\"
+handover_max = \"0s\"
 ";
         assert_eq!(config, expected);
     }

@@ -18,8 +18,8 @@ use crate::failure::describe_io_error;
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Environment variables that nodes must not inherit, because they would give every node the same ports and
 /// directories.
-const PER_NODE_ENV_PREFIXES: [&str; 5] =
-    ["LONGSHORE_HTTP_", "LONGSHORE_METRICS_", "LONGSHORE_OPERATOR_", "LONGSHORE_PEER_", "LONGSHORE_STORAGE_"];
+const PER_NODE_ENV_PREFIXES: [&str; 4] =
+    ["LONGSHORE_HTTP_", "LONGSHORE_METRICS_", "LONGSHORE_PEER_", "LONGSHORE_STORAGE_"];
 
 /// A member and its process.
 pub(crate) struct MemberProcess {

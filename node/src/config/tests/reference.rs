@@ -43,7 +43,6 @@ fn key_row(key: &Key) -> String {
             "unset".to_owned()
         }
     };
-    description.extend(key.aliases.iter().map(|alias| format!(" Alias: `{alias}`, `{}`.", variable(alias))));
     if RELOADABLE_KEYS.contains(&key.path) {
         description += " **Reloadable.**";
     }
