@@ -459,7 +459,7 @@ impl DnsServer {
                 // The member's row is not there yet.
                 Ok(_) | Err(_) => None,
             };
-            if let Some(change) = change.map(Command::Dns).filter(|it| it.level() <= services.metadata.format_level())
+            if let Some(change) = change.map(Command::Dns)
                 && let Err(error) = services.metadata.propose(Origin::system(), change).await
             {
                 tracing::debug!(%error, "failed to publish this member's addresses; will retry");

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::admin::{AdminClient, HelloRequest, HelloResponse, NodeStatusRequest};
+use proto::admin::{AdminClient, HelloRequest, HelloResponse};
 use tls::{HandshakeFailure, PeerDialer};
+use tonic::Status;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status};
 
 /// The deadline for a request that needs no further network call.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
@@ -60,14 +60,6 @@ pub(crate) async fn is_uninitialized(address: &str) -> Result<bool, String> {
         Ok(HelloResponse { is_same_instance: true, .. }) => Err("the address leads to this node itself".to_owned()),
         Ok(HelloResponse { is_member: Some(is_member), .. }) => Ok(!is_member),
         Ok(_) => Err("the node is starting or joining".to_owned()),
-        Err(ProbeError::Rejected(status)) if status.code() == Code::Unimplemented => {
-            match call(TIMEOUT, client.node_status(NodeStatusRequest {})).await {
-                Ok(status) if status.node != 0 => Ok(false),
-                // Only a node that has joined has a certificate, and so insists on TLS.
-                Err(ProbeError::Rejected(status)) if status.code() == Code::Unauthenticated => Ok(false),
-                _ => Err("the node runs an older release, which cannot confirm that it is in no cluster".to_owned()),
-            }
-        }
         Err(error) => Err(error.to_string()),
     }
 }

@@ -76,7 +76,7 @@ struct Poll<'a> {
     parts: &'a Parts,
     /// The epoch that the site last saw.
     epoch: Option<&'a str>,
-    /// The [`rules`] that it last saw, if its release knows them.
+    /// The [`rules`] that it last saw. Its first poll has none.
     rules: Option<&'a str>,
     deadline: Instant,
 }

@@ -133,9 +133,7 @@ impl DnsServer {
                 id: member.id,
                 region: region.name.to_string(),
                 name: member.name.to_string(),
-                // Below that level, the URL may have changed since the member joined.
-                port:
-                    probe::port(&member.public_url).filter(|_| services.metadata.format_level() >= state::RENAME_LEVEL),
+                port: probe::port(&member.public_url),
                 addresses: member.addresses,
                 is_mapped: mapped.iter().any(|(_, to)| *to == region.id),
                 is_settled: !matches!(member.exclusion, Some(Exclusion::NotReady | Exclusion::Leaving)),

@@ -112,8 +112,8 @@ async fn check_node(server: &DnsServer, services: &Services, target: &Target, na
         (None, false) => return unreachable,
     };
     learn(server, member.id, *region, &response);
-    // Scheme and port may have changed since the node joined. Older releases do not report the current URL.
-    let url = if response.public_url.is_empty() { &member.public_url } else { &response.public_url };
+    // Scheme and port may have changed since the node joined.
+    let url = &response.public_url;
     let serves_pulls = (response.is_well || response.serves_pulls)
         && probes.is_reachable(url, name, "/healthz", addresses, PROBE_TIMEOUT).await;
     let failure = diagnose(&response, serves_pulls);

@@ -126,7 +126,7 @@ mod tests {
         assert_eq!((named.name.unwrap().as_str(), named.zone.unwrap().as_str()), ("paris-1", "a"));
     }
 
-    /// The CLI takes "invalid region name" for the reply of an older node.
+    /// The previous release's CLI takes "invalid region name" to mean that the node needs an upgrade.
     #[test]
     fn ambiguous_or_invalid_member_is_refused() {
         for (region, member) in [

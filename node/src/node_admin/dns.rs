@@ -88,23 +88,13 @@ fn parse_change(services: &Services, change: Change) -> Result<DnsChange, Error>
 }
 
 fn check_names(services: &Services, change: &DnsChange) -> Result<(), Error> {
+    let DnsChange::RemoveFormerName(name) = change else { return Ok(()) };
     let names = services.metadata.local_view()?.dns_names()?;
-    let position = |name: &str| names.iter().position(|served| served.eq_ignore_ascii_case(name));
-    match change {
-        DnsChange::SetZone(Some(zone))
-            if position(&zone.name).is_none() && services.metadata.format_level() < state::RENAME_LEVEL =>
-        {
-            let Some(current) = names.first() else { return Ok(()) };
-            let message = format!("nodes of an older release would stop answering for {current} immediately");
-            let hint = "upgrade every node first, or give that name up with `cluster-cli dns stop`";
-            Err(Error::new(ErrorKind::FailedPrecondition, message, hint))
-        }
-        DnsChange::RemoveFormerName(name) if position(name) == Some(0) => {
-            let hint = "set another name with `cluster-cli dns set` first, or use `cluster-cli dns stop`";
-            Err(Error::new(ErrorKind::FailedPrecondition, format!("{name} is the registry's name"), hint))
-        }
-        _ => Ok(()),
+    if names.first().is_some_and(|current| current.eq_ignore_ascii_case(name)) {
+        let hint = "set another name with `cluster-cli dns set` first, or use `cluster-cli dns stop`";
+        return Err(Error::new(ErrorKind::FailedPrecondition, format!("{name} is the registry's name"), hint));
     }
+    Ok(())
 }
 
 pub(crate) async fn set(services: &Services, origin: Origin, request: SetDnsRequest) -> Result<SetDnsResponse, Error> {

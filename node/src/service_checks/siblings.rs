@@ -107,8 +107,7 @@ async fn query(
 ) -> Option<(MemberId, ServiceLevel)> {
     let over_peer_port = async {
         let status = admin::request_status(services, target.node.id).await.ok()?;
-        let is_healthy = status.quorum_heard && status.impaired.is_empty() && !target.member.cordoned;
-        Some((target.member.id, parse_level(&status.service, is_healthy)))
+        Some((target.member.id, ServiceLevel::parse(&status.service)?))
     };
     let paths = FuturesUnordered::new();
     paths.push(over_peer_port.boxed());
@@ -120,8 +119,7 @@ async fn query(
             tokio::time::sleep(PEER_HEAD_START).await;
             let body = fetch_readiness(&url).await?;
             let Alternative { member, .. } = all.iter().find(|other| body["member"] == other.member.name.as_str())?;
-            let is_healthy = body["ready"] == true && body["problems"][0].is_null();
-            Some((member.id, parse_level(body["service"].as_str().unwrap_or_default(), is_healthy)))
+            Some((member.id, ServiceLevel::parse(body["service"].as_str()?)?))
         };
         paths.push(over_registry_port.boxed());
     }
@@ -135,11 +133,6 @@ async fn first_answer<T>(mut paths: FuturesUnordered<future::BoxFuture<'_, Optio
             return Some(answer);
         }
     }
-}
-
-/// An older release reports no level.
-fn parse_level(name: &str, is_healthy: bool) -> ServiceLevel {
-    ServiceLevel::parse(name).unwrap_or(if is_healthy { ServiceLevel::Full } else { ServiceLevel::None })
 }
 
 /// The member's URL, the URL that siblings may share, and this node's port on the member's host.
@@ -179,9 +172,10 @@ mod tests {
     #[test]
     fn level_rises_after_two_rounds_and_drops_after_one() {
         let mut reports = Reports::default();
-        assert_eq!(reports.record_round(HEALTHY, clock::now()), ServiceLevel::None);
-        assert_eq!(reports.record_round(HEALTHY, clock::now()), ServiceLevel::Full);
-        assert_eq!(reports.record_round([(MemberId(2), ServiceLevel::Pulls)], clock::now()), ServiceLevel::Pulls);
+        let now = clock::now();
+        assert_eq!(reports.record_round(HEALTHY, now), ServiceLevel::None);
+        assert_eq!(reports.record_round(HEALTHY, now), ServiceLevel::Full);
+        assert_eq!(reports.record_round([(MemberId(2), ServiceLevel::Pulls)], now), ServiceLevel::Pulls);
     }
 
     #[test]

@@ -161,9 +161,6 @@ async fn existing_store(server: &Server) -> Result<Option<StoreId>, Obstacle> {
 
 async fn exchange(secret: &Secret, peer: &str, application: &JoinApplication) -> Result<JoinDecision, Obstacle> {
     let explain = |error: ProbeError| match &error {
-        ProbeError::Rejected(status) if status.code() == Code::Unimplemented => {
-            blocked(format!("{peer} runs a release without bootstrap.secret_file; upgrade it, or use a join token"))
-        }
         ProbeError::Rejected(status) if status.code() != Code::Unavailable => blocked(format!("{peer}: {error}")),
         _ => Obstacle::Waiting(format!("{peer}: {error}")),
     };

@@ -152,9 +152,7 @@ fn round_trip(sample: &Sample, profile: Profile) -> Finding {
 }
 
 fn clock(sample: &Sample) -> Finding {
-    let Some(offset_ms) = sample.offset_ms else {
-        return Check::Clock.skipped("the peer runs an older release, which does not report its time");
-    };
+    let offset_ms = sample.offset_ms;
     let direction = if offset_ms < 0 { "behind" } else { "ahead" };
     let message = format!("the peer's clock is {:.3} s {direction}", offset_ms.unsigned_abs() as f64 / 1000.0);
     let hint = "synchronize both machines with NTP; `timedatectl` shows which one is not synchronized";
@@ -170,19 +168,19 @@ fn clock(sample: &Sample) -> Finding {
 mod tests {
     use std::time::Duration;
 
-    use CheckResult::{Failed, Ok, Skipped, Warning};
+    use CheckResult::{Failed, Ok, Warning};
 
     use super::*;
 
-    fn sample(ms: u64, offset_ms: Option<i64>, profile: &str) -> Sample {
+    fn sample(ms: u64, offset_ms: i64, profile: &str) -> Sample {
         Sample { round_trip: Duration::from_millis(ms), offset_ms, profile: profile.to_owned() }
     }
 
     #[test]
     fn round_trip_is_checked_against_the_profile() {
-        let lan = [49, 50, 100].map(|ms| round_trip(&sample(ms, None, "lan"), Profile::Lan).result());
-        let wan = [299, 300, 500].map(|ms| round_trip(&sample(ms, None, "wan"), Profile::Wan).result());
-        let auto = [399, 400, 500].map(|ms| round_trip(&sample(ms, None, "auto"), Profile::Auto).result());
+        let lan = [49, 50, 100].map(|ms| round_trip(&sample(ms, 0, "lan"), Profile::Lan).result());
+        let wan = [299, 300, 500].map(|ms| round_trip(&sample(ms, 0, "wan"), Profile::Wan).result());
+        let auto = [399, 400, 500].map(|ms| round_trip(&sample(ms, 0, "auto"), Profile::Auto).result());
         assert_eq!([lan, wan, auto], [[Ok, Warning, Failed]; 3]);
     }
 
@@ -196,18 +194,18 @@ mod tests {
 
     #[test]
     fn mixed_profiles_warn() {
-        assert_eq!(round_trip(&sample(1, None, "wan"), Profile::Lan).result(), Warning);
+        assert_eq!(round_trip(&sample(1, 0, "wan"), Profile::Lan).result(), Warning);
     }
 
     #[test]
     fn clock_offset_is_checked_in_both_directions() {
-        let offsets = [None, Some(999), Some(-1_000), Some(30_000), Some(i64::MIN)];
+        let offsets = [999, -1_000, 30_000, i64::MIN];
         let results = offsets.map(|offset| clock(&sample(0, offset, "lan")).result());
-        assert_eq!(results, [Skipped, Ok, Warning, Failed, Failed]);
+        assert_eq!(results, [Ok, Warning, Failed, Failed]);
     }
 
     #[test]
     fn slow_response_is_not_a_clock_offset() {
-        assert_eq!(clock(&sample(3_000, Some(1_500), "lan")).result(), Ok);
+        assert_eq!(clock(&sample(3_000, 1_500, "lan")).result(), Ok);
     }
 }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use domain::limits::MEMBERS_PER_REGION_MAX;
 use domain::{ClusterId, NodeId, Token, TokenKind};
 use futures_util::future::join_all;
-use state::MEMBERS_LEVEL;
 use tls::{Key, PeerClient, PeerCredentials, PeerDialer, PeerTrust, sign_token_proof};
 use tonic::Code;
 
@@ -22,7 +21,6 @@ use crate::server::Server;
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
 const PEERS_MAX: usize = 64;
 const TOKEN_HINT: &str = "create a token with `cluster-cli token create --join --region REGION`";
-const OLDER_RELEASE: &str = "the member runs an older release, which cannot check the return path or the clock";
 
 /// A temporary key and the token's proof for it. Empty for a cluster without mTLS.
 #[derive(Default)]
@@ -91,7 +89,6 @@ fn explain_contact(member: &str, error: &ProbeError, has_earlier_attempt: bool) 
             blocking(Check::Certificate.failed(format!("{member} {cause}"), TOKEN_HINT))
         }
         ProbeError::Rejected(status) => match status.code() {
-            Code::Unimplemented => Check::Reachability.warning(OLDER_RELEASE, "upgrade the member for these checks"),
             // An interrupted join has spent its token, and resumes with the key that it stored.
             Code::PermissionDenied if has_earlier_attempt => {
                 Check::Token.warning(error, "only a join that this node began with the same token can continue")
@@ -109,7 +106,7 @@ fn name_or_region<'a>(name: &'a str, region: &'a str) -> &'a str {
 }
 
 fn is_own_member(request: &CheckJoinRequest, peer: &JoinPeer) -> bool {
-    name_or_region(&peer.member, &peer.region) == name_or_region(&request.member_name, &request.region)
+    peer.member == name_or_region(&request.member_name, &request.region)
 }
 
 fn check_admission(request: &CheckJoinRequest, cluster: &ProbeJoinResponse) -> Vec<Finding> {
@@ -141,12 +138,8 @@ fn check_token_scope(request: &CheckJoinRequest, cluster: &ProbeJoinResponse) ->
 }
 
 fn check_name(request: &CheckJoinRequest, cluster: &ProbeJoinResponse) -> Option<Finding> {
-    let CheckJoinRequest { region, member_name, zone, replace, .. } = request;
+    let CheckJoinRequest { region, member_name, replace, .. } = request;
     let name = name_or_region(member_name, region);
-    if (name != region || !zone.is_empty()) && cluster.format_level < MEMBERS_LEVEL {
-        let message = format!("member names and zones need format level {MEMBERS_LEVEL}");
-        return Some(Check::Region.failed(message, "upgrade every node first"));
-    }
     let others = || cluster.peers.iter().filter(|peer| peer.node != *replace);
     // Neither name may be in use in another region, for a member or for the region itself.
     let taken = others().filter(|peer| peer.region != *region).find_map(|peer| {
@@ -182,9 +175,6 @@ async fn check_peer(config: &Config, credentials: &Credentials, peer: &JoinPeer,
     };
     let (outbound, inbound) = match measured.await {
         Ok((sample, inbound)) => (findings::measured(address, &sample, config.raft.profile), inbound),
-        Err(ProbeError::Rejected(status)) if status.code() == Code::Unimplemented => {
-            (vec![findings::reachable(address)], Check::Reachability.skipped(OLDER_RELEASE))
-        }
         Err(error) => {
             // Members trust each other's keys, also while the CA that the token names is being rotated.
             let blocks_join = !matches!(error, ProbeError::Untrusted | ProbeError::Rejected(_));
@@ -219,17 +209,12 @@ mod tests {
         assert_eq!([false, true].map(|resumed| explain_contact("a:1", &spent, resumed).blocks_join), [true, false]);
     }
 
-    #[test]
-    fn older_member_does_not_block_a_join() {
-        assert!(!explain_contact("a:1", &ProbeError::Rejected(Status::unimplemented("")), false).blocks_join);
-    }
-
-    /// Paris has `size` members, and tokyo's node runs an older release.
+    /// Paris has `size` members, and tokyo has one.
     fn cluster(size: u64) -> ProbeJoinResponse {
         let peer = |node, region: &str, member| JoinPeer { node, region: region.to_owned(), member, ..<_>::default() };
         let mut peers: Vec<_> = (1..=size).map(|node| peer(node, "paris", format!("paris-{node}"))).collect();
-        peers.push(peer(9, "tokyo", String::new()));
-        ProbeJoinResponse { peers, format_level: MEMBERS_LEVEL, ..ProbeJoinResponse::default() }
+        peers.push(peer(9, "tokyo", "tokyo".to_owned()));
+        ProbeJoinResponse { peers, ..ProbeJoinResponse::default() }
     }
 
     /// The reason why the join would be refused, or an empty string.
@@ -258,13 +243,6 @@ mod tests {
     fn full_region_admits_only_a_replacement() {
         assert_eq!(refusal(&cluster(5), "paris", "paris-6", 0), "region paris can have at most 5 members");
         assert_eq!(refusal(&cluster(5), "paris", "paris-5", 5), "");
-    }
-
-    #[test]
-    fn member_name_needs_the_format_level() {
-        let older = ProbeJoinResponse { format_level: 0, ..cluster(0) };
-        assert!(refusal(&older, "tokyo", "tokyo-2", 0).contains("format level"));
-        assert_eq!(refusal(&older, "lyon", "lyon", 0), "");
     }
 
     #[test]

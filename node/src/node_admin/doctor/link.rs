@@ -23,8 +23,8 @@ const LOSS_TIME_MAX: Duration = Duration::from_secs(8);
 
 pub(super) struct Sample {
     pub(super) round_trip: Duration,
-    /// Positive if the peer's clock is ahead. Accurate to half the round trip. `None` for an older release.
-    pub(super) offset_ms: Option<i64>,
+    /// Positive if the peer's clock is ahead. Accurate to half the round trip.
+    pub(super) offset_ms: i64,
     /// The peer's `raft.profile`.
     pub(super) profile: String,
 }
@@ -47,7 +47,7 @@ where
     while samples.len() < SAMPLES_MAX && started.elapsed() < SAMPLING_TIME {
         let (sent, sent_ms) = (clock::now(), clock::wall_ms());
         let (peer_ms, profile) = request().await?;
-        let offset_ms = peer_ms.checked_signed_diff(sent_ms + clock::elapsed_ms(sent) / 2).filter(|_| peer_ms != 0);
+        let offset_ms = peer_ms.wrapping_sub(sent_ms + clock::elapsed_ms(sent) / 2).cast_signed();
         samples.push(Sample { round_trip: sent.elapsed(), offset_ms, profile });
     }
     samples.into_iter().min_by_key(|sample| sample.round_trip).ok_or(ProbeError::TimedOut)

@@ -27,7 +27,7 @@ impl Members {
         Ok(Members { regions: view.regions()?, nodes: view.nodes()? })
     }
 
-    /// A plain region has no member label, so its series are those of earlier releases.
+    /// A plain region has no member label.
     fn labels(&self, member: MemberId, [region_label, member_label]: LabelNames) -> Option<Labels> {
         self.regions.iter().find_map(|region| {
             let row = region.members.iter().find(|row| row.id == member)?;
