@@ -3,10 +3,11 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use domain::text::shell_word;
 use nix::unistd::{Gid, Uid, setgid, setuid};
 
 use crate::config::{Config, INSTALLED_FILE, Source};
-use crate::output::{CommandResult, fail, shell_quote};
+use crate::output::{CommandResult, fail};
 
 pub(crate) fn is_installed(source: &Source) -> bool {
     source.file() == Some(Path::new(INSTALLED_FILE))
@@ -20,7 +21,7 @@ pub(crate) fn is_service(source: &Source) -> bool {
 /// Makes the offline commands in hints name this node's configuration.
 pub(crate) fn set_hints(source: &Source) {
     let file = source.file().and_then(|file| std::path::absolute(file).ok());
-    let suffix = file.map(|file| format!(" --config {}", shell_quote(&file.to_string_lossy())));
+    let suffix = file.map(|file| format!(" --config {}", shell_word(&file.to_string_lossy())));
     let prefix = if is_service(source) { "sudo systemctl stop longshore && sudo " } else { "" };
     consensus::set_node_command(prefix.to_owned(), suffix.unwrap_or_default());
 }

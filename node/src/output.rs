@@ -35,8 +35,3 @@ pub(crate) fn fail(message: impl ToString, hint: &str) -> ExitCode {
     }
     ExitCode::FAILURE
 }
-
-pub(crate) fn shell_quote(text: &str) -> String {
-    let is_plain = text.chars().all(|char| char.is_ascii_alphanumeric() || "/.:_-".contains(char));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
-}

@@ -7,6 +7,7 @@ use admin::registries::remotes::report::describe_pause;
 use admin::secrets::{self, SealedSecret};
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};
+use domain::text::shell_word;
 use domain::{MemberName, RegionName, Role};
 use state::rows::RemoteKind;
 use state::{Batch, View};
@@ -14,7 +15,7 @@ use tls::ClusterKey;
 
 use crate::arguments::BackupKeys;
 use crate::config::Config;
-use crate::output::{CommandResult, fail, shell_quote};
+use crate::output::{CommandResult, fail};
 use crate::rejoin::member_options;
 use crate::seal;
 use crate::server::{consensus_config, format_store, socket_path};
@@ -212,7 +213,7 @@ fn summary(outcome: &str, recovered: &RecoveryReport, findings: &Findings) -> St
 }
 
 fn drill_steps(config: &Config) -> String {
-    let local = shell_quote(&format!("unix:{}", socket(config)));
+    let local = shell_word(&format!("unix:{}", socket(config)));
     format!(
         "this is a drill: the node contacts nothing outside, keeps blobs only in storage.data, and takes no \
          backups. No region can join it.\n\
@@ -224,7 +225,7 @@ fn drill_steps(config: &Config) -> String {
 }
 
 fn next_steps(recovered: &RecoveryReport, findings: &Findings, config: &Config) -> String {
-    let (peer, local) = (config.peer_address(), shell_quote(&format!("unix:{}", socket(config))));
+    let (peer, local) = (config.peer_address(), shell_word(&format!("unix:{}", socket(config))));
     let mut text = "next: start this node.\n".to_owned();
     if recovered.has_lost_keys {
         text += "Log in again:\n";
@@ -255,16 +256,16 @@ fn next_steps(recovered: &RecoveryReport, findings: &Findings, config: &Config) 
 
 /// Logging in under another name would rename the operator.
 fn login_steps(findings: &Findings, config: &Config) -> String {
-    let name = shell_quote(findings.owners.first().map_or("owner", String::as_str));
+    let name = shell_word(findings.owners.first().map_or("owner", String::as_str));
     let comment =
         if findings.owners.len() > 1 { "here, with your own name; prints TOKEN" } else { "here; prints TOKEN" };
-    step(&format!("cluster-cli recover-admin {name} --socket {}", shell_quote(&socket(config))), comment)
-        + &step(&format!("cluster-cli login {} TOKEN", shell_quote(&config.peer_address())), "on the owner's machine")
+    step(&format!("cluster-cli recover-admin {name} --socket {}", shell_word(&socket(config))), comment)
+        + &step(&format!("cluster-cli login {} TOKEN", shell_word(&config.peer_address())), "on the owner's machine")
 }
 
 fn join_command(peer: &str, node: &str, options: &str, has_certificates: bool) -> String {
     let auth_flag = if has_certificates { "--token TOKEN" } else { "--insecure" };
-    format!("cluster-cli join {} --node {} {options} {auth_flag}", shell_quote(peer), shell_quote(node))
+    format!("cluster-cli join {} --node {} {options} {auth_flag}", shell_word(peer), shell_word(node))
 }
 
 /// A line that can be pasted into a shell.

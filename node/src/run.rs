@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use boxed::boxed;
 use consensus::{SealKeys, bootstrap};
 use futures_util::FutureExt as _;
 use runtime::{TaskKind, Tasks};
@@ -95,16 +96,8 @@ async fn serve(
     tls::congestion::enable_bbr(config.peer.bbr);
     file_modes::restrict_existing(&config.storage.data, &config.blobs_directory());
     install_panic_hook(&config);
-    let certificate =
-        Certificate::open(&config).map_err(|error| fail(error, "correct http.certificate and http.key"))?;
-    let listeners = Listeners::bind(&config, clients)?;
-    let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
-    let tasks = (groups.services.clone(), groups.requests.clone());
-    let server = Server::new(config, source, certificate, tasks, transfers.clone(), logs, seals);
-    start_listeners(&server, &groups, listeners, clients);
+    let (server, groups) = start(config, source, seals, logs, clients, transfers)?;
     groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
-    groups.services.spawn(TaskKind::Worker, "cluster monitor", monitor_cluster(server.clone()));
-    groups.services.spawn(TaskKind::Worker, "region watch", watch_regions(server.clone()));
     reload_on_hangup(&server, &groups);
     let parent = watch_parent(options.stop_when_stdin_closes);
     systemd::start(server.phase.clone(), &groups.services);
@@ -133,6 +126,27 @@ async fn serve(
     Ok(code)
 }
 
+/// Binds the listeners and starts to serve. The node has no services before [`Server::open`], `init` or `join`.
+pub fn start(
+    config: Config,
+    source: Source,
+    seals: SealKeys,
+    logs: Logs,
+    clients: &Handle,
+    transfers: &Handle,
+) -> Result<(Arc<Server>, TaskGroups), ExitCode> {
+    let certificate =
+        Certificate::open(&config).map_err(|error| fail(error, "correct http.certificate and http.key"))?;
+    let listeners = Listeners::bind(&config, clients)?;
+    let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
+    let tasks = (groups.services.clone(), groups.requests.clone());
+    let server = Server::new(config, source, certificate, tasks, transfers.clone(), logs, seals);
+    start_listeners(&server, &groups, listeners, clients);
+    groups.services.spawn(TaskKind::Worker, "cluster monitor", monitor_cluster(server.clone()));
+    groups.services.spawn(TaskKind::Worker, "region watch", watch_regions(server.clone()));
+    Ok((server, groups))
+}
+
 async fn release_free_memory(shutdown: CancellationToken) {
     let mut interval = tokio::time::interval(Duration::from_secs(1));
     while shutdown.run_until_cancelled(interval.tick()).await.is_some() {
@@ -150,7 +164,7 @@ fn install_panic_hook(config: &Config) {
 }
 
 /// The node's tasks in shutdown order. Client requests finish first, while the services are still running.
-struct TaskGroups {
+pub struct TaskGroups {
     requests: Tasks,
     services: Tasks,
     peers: CancellationToken,
@@ -183,7 +197,7 @@ impl Listeners {
             dns: config.dns.listen.map(bind_dns).transpose()?,
             http: on_runtime(clients, || bind(config.http.listen, "http.listen"))?,
             peers: bind(config.peer.listen, "peer.listen")?,
-            metrics: bind_metrics(config.metrics.listen, config.names.as_written("metrics.listen"))?,
+            metrics: bind_metrics(config.metrics.listen)?,
         })
     }
 }
@@ -198,9 +212,9 @@ fn bind(address: SocketAddr, key: &str) -> CommandResult<TcpListener> {
     node_http::listener::bind(address).map_err(|error| report_bind_error(address, key, &error))
 }
 
-/// Falls back to a free port if the default is taken. Configurations from the first release have no `metrics.listen`,
-/// and several such nodes may share a machine.
-fn bind_metrics(configured: Option<SocketAddr>, key: &str) -> CommandResult<TcpListener> {
+/// Falls back to a free port if the default is taken, because several nodes may share a machine.
+fn bind_metrics(configured: Option<SocketAddr>) -> CommandResult<TcpListener> {
+    let key = "metrics.listen";
     let address = configured.unwrap_or(([127, 0, 0, 1], 5100).into());
     match node_http::listener::bind(address) {
         Err(error) if configured.is_none() && error.kind() == std::io::ErrorKind::AddrInUse => {
@@ -323,7 +337,12 @@ fn watch_parent(enabled: bool) -> CancellationToken {
         // Use a dedicated thread, because a blocking read on the runtime's pool would delay the exit.
         std::thread::spawn(move || {
             let mut buffer = [0u8; 64];
-            while matches!(std::io::stdin().read(&mut buffer), Ok(read) if read > 0) {}
+            while matches!(std::io::stdin().read(&mut buffer), Ok(read) if read > 0) {
+                // A test that counts allocations asks for them with a byte.
+                if let Some(usage) = allocator::take_heap_usage() {
+                    tracing::info!(heap_bytes = usage.bytes, heap_peak_bytes = usage.peak_bytes, "heap usage");
+                }
+            }
             notify.cancel();
         });
     }
@@ -359,7 +378,8 @@ fn report_task_failure() -> ExitCode {
 /// 3. Close the registry listener and let running requests finish.
 /// 4. Report pull counts, move open uploads to other nodes, and wait for the last pushed blobs to replicate.
 /// 5. Return the read lease, transfer leadership, stop the services, and stop Raft after a durable commit.
-async fn drain(server: &Server, groups: &TaskGroups) {
+#[boxed]
+pub async fn drain(server: &Server, groups: &TaskGroups) {
     let limit = server.config().shutdown.drain_max.0;
     let lame_duck = server.config().shutdown.lame_duck.0;
     let mut handover_left = server.config().shutdown.handover_max.0;
@@ -416,7 +436,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_mins(1);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn unjoined_or_failed_node_skips_shutdown_delay() {
         let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
         let text = format!("[shutdown]\nlame_duck = '{}ms'", LONG.as_millis());

@@ -1,9 +1,8 @@
 //! The file name of a scheduled backup: `longshore-MEMBER-TIME-CLUSTER-INCARNATION-SEQUENCE.backup`.
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
 
-use domain::{ClusterId, MemberName};
+use domain::{ClusterId, MemberName, calendar};
 
 /// Follows the name of a backup that is incomplete or not verified yet.
 const PARTIAL_SUFFIX: &str = ".part";
@@ -39,7 +38,7 @@ impl BackupName {
                 member: MemberName::parse(member).ok()?,
             },
             sequence: sequence.parse().ok()?,
-            unix_seconds: humantime::parse_rfc3339(&time).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs(),
+            unix_seconds: calendar::parse_rfc3339(&time)? / 1000,
         };
         (name.to_string() == text).then_some(name)
     }
@@ -52,9 +51,9 @@ impl BackupName {
 impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Series { cluster, incarnation, member } = &self.series;
-        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(self.unix_seconds));
-        let time = time.to_string().replace(['-', ':'], "");
-        write!(f, "longshore-{member}-{time}-{cluster}-{incarnation}-{:06}.backup", self.sequence)
+        let time = calendar::format_utc(self.unix_seconds.saturating_mul(1000));
+        let time = time.replace(['-', ':'], "").replace(' ', "T");
+        write!(f, "longshore-{member}-{time}Z-{cluster}-{incarnation}-{:06}.backup", self.sequence)
     }
 }
 

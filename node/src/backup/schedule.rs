@@ -56,7 +56,7 @@ impl Schedule {
                 continue;
             };
             let result = tokio::time::timeout(timeout, self.attempt(&services)).await.unwrap_or_else(|_| {
-                let timeout = humantime::format_duration(timeout);
+                let timeout = domain::units::exact_duration(timeout.as_millis().try_into().unwrap_or(u64::MAX));
                 Err(format!("timed out after {timeout}; check {}, or raise backup.timeout", self.destination))
             });
             match result {

@@ -127,8 +127,8 @@ impl AcmeClient {
         let Some((url, id)) = directory["renewalInfo"].as_str().zip(id) else { return Ok(None) };
         let (advice, retry_after) = self.get(&format!("{}/{id}", url.trim_end_matches('/'))).await?;
         let time = |key: &str| {
-            let time = humantime::parse_rfc3339(advice["suggestedWindow"][key].as_str()?).ok()?;
-            i64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs()).ok()
+            let ms = domain::calendar::parse_rfc3339(advice["suggestedWindow"][key].as_str()?)?;
+            i64::try_from(ms / 1000).ok()
         };
         let (start, end) = time("start").zip(time("end")).ok_or("the renewal window is invalid")?;
         Ok(Some(RenewalWindow { start, end, retry_after }))

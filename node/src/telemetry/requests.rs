@@ -203,7 +203,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn disconnect_is_counted_as_499() {
         let metrics = Metrics::new(PhaseCell::default(), Limits::new(Settings::default()), None);
         let routes = Router::new().route("/v2/", get(std::future::pending::<&str>));

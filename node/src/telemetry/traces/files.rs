@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use domain::encoding::convert_utf16;
+use domain::encoding::decode_lossy;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::config::describe_io_error;
@@ -26,7 +26,7 @@ pub struct SetupError {
 /// Blocks.
 pub(super) fn read_headers(file: Option<&Path>) -> Result<HeaderMap, SetupError> {
     let Some(file) = file else { return Ok(HeaderMap::new()) };
-    let headers = read(file, HEADERS_KIB_MAX).and_then(|bytes| parse_headers(&String::from_utf8_lossy(&bytes)));
+    let headers = read(file, HEADERS_KIB_MAX).and_then(|bytes| parse_headers(&decode_lossy(&bytes)));
     headers.map_err(|reason| SetupError {
         key: "tracing.headers_file",
         problem: format!("{}: {reason}", file.display()),
@@ -57,12 +57,12 @@ fn read(file: &Path, kib_max: u64) -> Result<Vec<u8>, String> {
     if length as u64 > bytes_max {
         return Err(format!("larger than {kib_max} KiB"));
     }
-    Ok(convert_utf16(&bytes).map_err(|error| error.to_string())?.into_owned())
+    Ok(bytes)
 }
 
 fn parse_headers(text: &str) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -88,7 +88,9 @@ mod tests {
 
     #[test]
     fn comments_and_windows_line_endings_are_accepted() {
-        let headers = parse_headers("\u{feff}# key\r\n\r\nX-Key : a:b== \r\n").unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}# key\r\n\r\nX-Key : a:b== \r\n").unwrap();
+        let headers = read_headers(Some(file.path())).unwrap();
         assert_eq!((headers.len(), headers["x-key"].as_bytes()), (1, &b"a:b=="[..]));
     }
 

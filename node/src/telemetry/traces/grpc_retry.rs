@@ -3,45 +3,12 @@
 
 use std::time::Duration;
 
-use prost::Message as _;
 use tonic::Code;
-
-const RETRY_INFO_TYPE: &str = "google.rpc.RetryInfo";
-
-/// The part of `google.rpc.Status` that is needed here.
-#[derive(prost::Message)]
-struct StatusDetails {
-    #[prost(message, repeated, tag = "3")]
-    details: Vec<Any>,
-}
-
-/// `google.protobuf.Any`.
-#[derive(prost::Message)]
-struct Any {
-    #[prost(string, tag = "1")]
-    type_url: String,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
-}
-
-#[derive(prost::Message)]
-struct RetryInfo {
-    #[prost(message, optional, tag = "1")]
-    retry_delay: Option<Delay>,
-}
-
-/// `google.protobuf.Duration`.
-#[derive(prost::Message)]
-struct Delay {
-    #[prost(int64, tag = "1")]
-    seconds: i64,
-    #[prost(int32, tag = "2")]
-    nanos: i32,
-}
+use tonic_types::StatusExt as _;
 
 /// The shortest wait before a retry, or `None` if a retry would fail too.
 pub(super) fn retry_after(status: &tonic::Status) -> Option<Duration> {
-    let requested = requested_delay(status.details());
+    let requested = status.get_details_retry_info().map(|info| info.retry_delay.unwrap_or_default());
     match status.code() {
         Code::Aborted
         | Code::Cancelled
@@ -53,13 +20,6 @@ pub(super) fn retry_after(status: &tonic::Status) -> Option<Duration> {
         Code::ResourceExhausted => requested,
         _ => None,
     }
-}
-
-fn requested_delay(details: &[u8]) -> Option<Duration> {
-    let details = StatusDetails::decode(details).ok()?.details;
-    let detail = details.iter().find(|detail| detail.type_url.rsplit('/').next() == Some(RETRY_INFO_TYPE))?;
-    let Delay { seconds, nanos } = RetryInfo::decode(detail.value.as_slice()).ok()?.retry_delay.unwrap_or_default();
-    Some(Duration::new(seconds.try_into().unwrap_or(0), nanos.try_into().unwrap_or(0)))
 }
 
 #[cfg(test)]
