@@ -26,7 +26,7 @@ from local_cluster import (
 
 ORIGIN = "http://127.0.0.1:5000"
 PASSWORD = "only-for-this-test"
-REMOTE = "http://127.0.0.1:9000 --allow-http --allow-network 127.0.0.1 --skip-check"
+REMOTE = "http://127.0.0.1:9000 --allow-http --allow-network 127.0.0.1 --skip-checks"
 OCI = "application/vnd.oci.image"
 # No generated request will guess the operator's name, and so delete the account in use.
 ACCOUNTS = {"anonymous": None, "tenant": "payments-dev", "operator": "operator-5f0c81"}
@@ -77,7 +77,7 @@ def start_with_data(folder: Path) -> None:
     os.environ["HOME"] = str(folder)
     add_region(1, "paris", "")
     for user in filter(None, ACCOUNTS.values()):
-        run("cluster-cli", "user", "add", user, "--group", "developers", "--password-stdin", stdin=PASSWORD)
+        run("cluster-cli", "user", "create", user, "--group", "developers", "--password-stdin", stdin=PASSWORD)
     run("cluster-cli", "grant", str(ACCOUNTS["operator"]), "all", "")
     for command in [
         f"role set {ACCOUNTS['operator']} operate",
@@ -87,11 +87,11 @@ def start_with_data(folder: Path) -> None:
         "grant * pull public",
         "access require-login",
         "policy set payments --quota 1GB --retention last=20 --trash 7d",
-        "webhook allow --plain --network 127.0.0.1 --port 9000",
-        "webhook add deploy http://127.0.0.1:9000/hook",
-        f"upstream add old --prefix cache --url {REMOTE}",
+        "webhook allow --http --network 127.0.0.1 --port 9000",
+        "webhook create deploy http://127.0.0.1:9000/hook",
+        f"upstream create old --prefix cache --url {REMOTE}",
         f"import start old --prefix old --from {REMOTE}",
-        f"mirror push web {REMOTE} --name old",
+        f"mirror create web {REMOTE} --name old",
     ]:
         cli(command)
     until("the node to accept pushes", lambda: push_blob("payments/api", b"layer", "layer.v1.tar"))

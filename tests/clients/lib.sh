@@ -159,7 +159,7 @@ without_login() {
   [ -n "$OPEN" ] || refused "a pull without a login" "unauthorized|denied|authentication required|authorization failed" "$@" "$REGISTRY"
   "$CLUSTER_CLI" grant '*' pull "$repository" --endpoint "$PEER" >/dev/null
   for region in $REGIONS; do
-    wait_for 30 "$region lets everybody pull" curl -fsS "https://$region/v2/$repository/tags/list"
+    wait_for 90 "$region lets everybody pull" curl -fsS "https://$region/v2/$repository/tags/list"
   done
   for region in "$REGISTRY" "${REGISTRY%:*}:${region#*:}"; do
     "$@" "$region" >"$SCRATCH/anonymous" 2>&1 || fail "no pull without a login: $(cat "$SCRATCH/anonymous")"

@@ -35,7 +35,7 @@ class Image(unittest.TestCase):
         until("the node listens", lambda: http_get(f"http://{REGISTRY}/v2/"))
         follow_manual("exec")
         password = secrets.token_hex()
-        cli("user", "add", "dev", "--password-stdin", stdin=password)
+        cli("user", "create", "dev", "--password-stdin", stdin=password)
         cli("grant", "dev", "all", "")
         name = f"{REGISTRY}/hello:1"
         engine.load(images.busybox(name, "echo", "hello"))

@@ -11,7 +11,9 @@ const TAB_STOPS_MAX = 120;
 let cluster, browser, page, paris, tokyo, registry;
 
 before(async () => {
-  [cluster, browser] = await Promise.all([Cluster.start(), Browser.launch()]);
+  // No journey waits for a failover, and long timeouts keep a busy machine from causing one.
+  const env = { LONGSHORE_RAFT_PROFILE: "wan" };
+  [cluster, browser] = await Promise.all([Cluster.start({ env }), Browser.launch()]);
   [paris, , tokyo] = cluster.regions;
   registry = new Registry(paris);
   await cluster.cli("policy", "set", "", "--trash", "7d");

@@ -27,7 +27,7 @@ async function addTlsRegion(name, keyFile) {
 
 async function addIssuer(name, issuer, ...options) {
   await issuer.start();
-  await cluster.cli("sso", "add", name, "--issuer", issuer.url, "--client-id", CLIENT_ID, "--ca-file", caFile, ...options);
+  await cluster.cli("sso", "create", name, "--issuer", issuer.url, "--client-id", CLIENT_ID, "--ca-file", caFile, ...options);
 }
 
 /** Opens `url` without cookies, logs in at the issuer, and returns the text of the page where that ends. */
@@ -55,7 +55,7 @@ const pulls = (region) => [
 before(async () => {
   [cluster, browser] = await Promise.all([Cluster.start({ regions: ["paris", "virginia"] }), Browser.launch()]);
   [paris, virginia] = cluster.regions;
-  await cluster.cli("cert", "self-signed", "localhost", "127.0.0.1", "--out", ".");
+  await cluster.cli("cert", "self-signed", "localhost", "127.0.0.1", "--output", ".");
   caFile = `${cluster.directory}/registry.crt`;
   const keyFile = `${cluster.directory}/registry.key`;
   laptop = new Workstation(cluster, caFile);
@@ -70,7 +70,7 @@ before(async () => {
   partners.accounts.set("1", { preferred_username: "agency-dev", groups: ["agency", "Payments Team"] });
   fs.writeFileSync(`${cluster.directory}/secret`, SECRET);
   await addIssuer("staff", staff, "--allow-anyone", "--client-secret-file=secret", "--map-group=Payments Team=payments");
-  await addIssuer("partners", partners, "--require-claim=groups=agency", "--map-group=agency=web");
+  await addIssuer("partners", partners, "--claim=groups=agency", "--map-group=agency=web");
   await cluster.cli("grant", "@payments", "all", "payments");
   await cluster.cli("grant", "@web", "pull", "web");
   await Promise.all(["payments/ledger", "web/storefront"].map((name) => new Registry(paris).image(name, "v1")));

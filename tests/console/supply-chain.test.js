@@ -76,7 +76,7 @@ test("an operator sets the advisory database, and sees the worker and the queue"
 });
 
 test("an operator adds a signer", async () => {
-  await cluster.cli("signer", "add", "ci", "--issuer", "https://ci.test", "--identity", "https://ci.test/shop/*");
+  await cluster.cli("signer", "create", "ci", "--issuer", "https://ci.test", "--identity", "https://ci.test/shop/*");
   await openTab("Signers");
   await follow(page, "New signer");
   await submit(page, { Name: "release", "Public key": key.publicPem }, "Add signer");
@@ -182,7 +182,7 @@ test("a search by advisory leads to an exception, which allows the image until i
 test("a tenant sees only their own findings, and no step that needs a role", async () => {
   await cluster.addUser("lead");
   await cluster.cli("grant", "lead", "admin", "shop");
-  await cluster.cli("scan", "exception", "add", ADVISORY, "billing", "--ttl", "1h", "--reason", "invoices are trusted");
+  await cluster.cli("scan", "exception", "create", ADVISORY, "billing", "--ttl", "1h", "--reason", "invoices are trusted");
   await open("billing/api:v1");
   await rows("Findings", "invoices are trusted").waitFor();
   await page.close();

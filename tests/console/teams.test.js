@@ -16,7 +16,7 @@ before(async () => {
   [paris] = cluster.regions;
   for (const name of ["lead", "developer"]) await cluster.addUser(name);
   await cluster.cli("grant", "lead", "admin", "shop");
-  await cluster.cli("webhook", "allow", "--network", "127.0.0.0/8", "--port", "8080", "--plain");
+  await cluster.cli("webhook", "allow", "--network", "127.0.0.0/8", "--port", "8080", "--http");
   await new Registry(paris).image("billing/api", "v1");
   pusher = new Registry(paris, "developer");
   lead = await browser.logIn(paris, "lead");

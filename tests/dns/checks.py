@@ -180,7 +180,7 @@ def validation():
             cli("dns", "check")
 
     validate()
-    cli("dns", "add-key")
+    cli("dns", "create-key")
     validate()
     old, new = cli("dns", "ds").splitlines()
     world.publish_ds(new)
@@ -215,7 +215,7 @@ def subnets():
         for low in lows:
             expected[low : low + size] = [REGIONS[region]] * size
     for node in REGIONS.values():
-        until("the new table", lambda: "country" in cli("dns", "why", "172.16.0.1", "--endpoint", f"{node}:7000"))
+        until("the new table", lambda: "country" in cli("dns", "explain", "172.16.0.1", "--endpoint", f"{node}:7000"))
     all_well()
     with resolver():
         for number in dice.sample(range(65536), 10_000):
@@ -234,14 +234,14 @@ def round_trips():
         return all(addresses(node, client="203.0.113.0") == [VIRGINIA] for node in REGIONS.values())
 
     took = until("the network to be learned", is_learned)
-    ways = json.loads(cli("dns", "why", "203.0.113.77", "--json"))["ways"]
+    ways = json.loads(cli("dns", "explain", "203.0.113.77", "--json"))["ways"]
     return f"links of 20, 120 and 200 ms measured as {[way['round_trip_ms'] for way in ways]}, learned in {took:.0f} s"
 
 
 def push():
     """Knot DNS follows a cordon, and refuses another key; ldns reads the export."""
     hosted = "hosted.example.com"
-    cli("dns", "set", hosted, "--issuer", "ca.example.com")
+    cli("dns", "set", hosted, "--caa", "ca.example.com")
     command = ["cluster-cli", "dns", "push", "--server", PARENT, "--zone", "example.com", "--key-file"]
     Path("wrong").write_text("hmac-sha256:longshore:d3Jvbmc=")
     assert start("push", *command, "wrong").wait() == 1 and not addresses(PARENT, hosted)
@@ -259,7 +259,7 @@ def push():
     world.nodes["paris"].send_signal(signal.SIGCONT)
     following.kill()
     until("all regions", lambda: len(cli("dns", "export").splitlines()) == 9)
-    cli("dns", "set", NAME, "--issuer", "ca.example.com")
+    cli("dns", "set", NAME, "--caa", "ca.example.com")
     return f"a cordon arrives in {took:.1f} s, a frozen region in {frozen:.1f} s"
 
 
@@ -287,7 +287,7 @@ def flapping():
             if done.wait(2):
                 return
 
-    cli("dns", "set", NAME, "--ttl", "1s", "--issuer", "ca.example.com")
+    cli("dns", "set", NAME, "--ttl", "1s", "--caa", "ca.example.com")
     world.reconfigure("log.access = true")
     flipping = threading.Thread(target=flip)
     flipping.start()

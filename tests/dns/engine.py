@@ -66,7 +66,7 @@ def failover():
     figures = [f"cordon {time.monotonic() - began:.2f} s"]
     cli("uncordon", "tokyo")
     for ttl, how in [("30s", signal.SIGKILL), ("5s", signal.SIGKILL), ("5s", signal.SIGSTOP), ("30s", signal.SIGTERM)]:
-        cli("dns", "set", NAME, "--ttl", ttl, "--issuer", "ca.example.com")
+        cli("dns", "set", NAME, "--ttl", ttl, "--caa", "ca.example.com")
         all_well()
         cli("transfer-leader", "tokyo")
         with engine("--insecure-registry", f"{NAME}:5000"):

@@ -21,6 +21,7 @@ NEAREST = {"osaka": "tokyo", "lyon": "paris", "oregon": "virginia"}
 RESOLVERS = [("unbound", 1), ("named", 1), ("pdns_recursor", 1), ("dnsmasq", 1), ("unbound", 32), ("pdns_recursor", 32)]
 WARM_UP, COUNTED = 20, 30
 NAT_PORTS, NAT_HOLD_S = 64, 120
+DICE = random.Random(1)
 nodes = {}
 
 
@@ -133,7 +134,7 @@ def failed_registry(_parent):
 def packet_loss(_parent):
     lossy = {nodes["virginia"], nodes["tokyo"]}
     for share in (0, 0.001, 0.1):
-        with fault(lambda source, target, _ports, share=share: {source, target} == lossy and random.random() < share):
+        with fault(lambda source, target, _ports, share=share: {source, target} == lossy and DICE.random() < share):
             rows = nodes["paris"].findings("packet_loss")
         warned = [row for row in rows if row["result"] != "ok"]
         print(f"{share:.1%} loss: {[row['message'] for row in warned] or 'no warning'}")

@@ -90,11 +90,11 @@ def configure(region, port=5000, door="plain = true", more=""):
     Path(f"{region}.toml").write_text(f"""
         http = {{ listen = "{address}:{port}", {door} }}
         peer.listen = "{address}:7000"
-        operator.listen = "127.0.0.1:0"
+        metrics.listen = "127.0.0.1:0"
         storage = {{ data = "{os.getcwd()}/{region}", reserve_bytes = "64MiB" }}
-        region.place = "{PLACES[region]}"
+        region.location = "{PLACES[region]}"
         raft.profile = "lan"
-        dns = {{ listen = "{address}:53", addresses = ["{address}"], countries = "countries.csv", answers_max = 100000 }}
+        dns = {{ listen = "{address}:53", addresses = ["{address}"], countries = "countries.csv", rate_limit = 100000 }}
         {more}
     """)
 
@@ -127,9 +127,9 @@ def begin():
         else:
             token = json.loads(cli("token", "create", "--join", "--json"))["token"]
             until(f"{region} to join", lambda: cli("join", f"{PARIS}:7000", "--token", token, *node))
-    cli("dns", "set", NAME, "--issuer", "ca.example.com")
-    cli("dns", "text", "_check.deep", 'a "text" ü', "long" * 100)
-    cli("dns", "add-key")
+    cli("dns", "set", NAME, "--caa", "ca.example.com")
+    cli("dns", "txt", "_check.deep", 'a "text" ü', "long" * 100)
+    cli("dns", "create-key")
     all_well()
     start_parent()
 

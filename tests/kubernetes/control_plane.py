@@ -16,6 +16,7 @@ from sandbox import GATEWAY, TOOLS, WORK, new_directory, spawn, wait_for_daemons
 BIN = TOOLS / "current/bin"
 HELMS = [BIN / "helm", TOOLS / "helm3/bin/helm"]
 CHART = Path("config/helm/longshore")
+PREVIOUS_RELEASE = "853f3a62"
 CERTIFICATE, KEY = WORK / "tls.crt", WORK / "tls.key"
 CA = WORK / "ca.crt"
 KUBECONFIG = WORK / ".kube/config"
@@ -39,10 +40,9 @@ spec:
 
 
 @functools.cache
-def previous_chart(commit: str = "36cb10a3") -> Path:
-    """The chart of an earlier release. The default is the last one without `replicas`."""
+def previous_chart() -> Path:
     directory = new_directory()
-    run("git", "archive", f"--output={directory}/chart.tar", commit, CHART)
+    run("git", "archive", f"--output={directory}/chart.tar", PREVIOUS_RELEASE, CHART)
     run("tar", "--extract", f"--file={directory}/chart.tar", f"--directory={directory}")
     return directory / CHART
 

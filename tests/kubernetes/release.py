@@ -101,7 +101,7 @@ class ReleaseTest(NamespaceTest):
         return self.kubectl("exec", "--stdin", f"longshore-{pod}", "--", "cluster-cli", *arguments, stdin=stdin)
 
     def add_account(self) -> None:
-        self.cli("user", "add", "admin", "--password-stdin", stdin=PASSWORD)
+        self.cli("user", "create", "admin", "--password-stdin", stdin=PASSWORD)
         self.cli("grant", "admin", "all", "")
 
     def wait_until_healthy(self) -> None:

@@ -169,17 +169,14 @@ class Templates(unittest.TestCase):
         contexts = [container["securityContext"] for container in spec["initContainers"]]
         self.assertEqual(contexts, [spec["containers"][0]["securityContext"], {"runAsUser": 7}])
 
-    def test_values_of_earlier_charts_gain_only_the_cluster_record(self) -> None:
+    def test_values_of_the_previous_chart_give_the_same_workloads(self) -> None:
         maintenance = {"maintenance": {"enabled": True, "args": ["compact"]}}
         join = {"bootstrap": {"mode": "join", "peers": ["tokyo:7000"]}}
-        for commit, cases in {"36cb10a3": [{}, EVERYTHING, join], "8b98c12d": [THREE_PODS, {"replicas": 3}]}.items():
-            for values in cases:
-                [old] = objects(values, "StatefulSet", previous_chart(commit))
-                [new] = objects(values | {"clusterRecord": {"enabled": False}}, "StatefulSet")
-                self.assertEqual(new["spec"], old["spec"])
-                # A changed Job would run its command again.
-                [old] = objects(values | maintenance, "Job", previous_chart(commit))
-                [new] = objects(values | maintenance, "Job")
+        for values in ({}, EVERYTHING, join, THREE_PODS, {"replicas": 3}):
+            # A changed Job would run its command again.
+            for kind, given in (("StatefulSet", values), ("Job", values | maintenance)):
+                [old] = objects(given, kind, previous_chart())
+                [new] = objects(given, kind)
                 self.assertEqual(new["spec"], old["spec"])
 
     def test_shared_secret_lets_any_pod_create_the_cluster_unless_there_are_peers(self) -> None:
@@ -442,9 +439,9 @@ class ApiServer(NamespaceTest):
         with self.assertRaisesRegex(CommandFailed, "forbidden"):
             self.kubectl(*patch, "configmap/longshore-paris-pods")
 
-    def test_earlier_release_with_reused_values_gets_the_secret_before_it_grows(self) -> None:
+    def test_previous_release_with_reused_values_gets_the_secret_before_it_grows(self) -> None:
         for release, helm in zip(("paris", "tokyo"), HELMS, strict=True):
-            self.deploy(release, {}, chart=previous_chart("8b98c12d"), helm=helm)
+            self.deploy(release, {}, chart=previous_chart(), helm=helm)
             self.deploy(release, {}, "--reuse-values", helm=helm)
             self.report_status(release, is_ready=True)
             self.kubectl("wait", "--for=jsonpath={.status.readyReplicas}=1", f"statefulset/longshore-{release}")

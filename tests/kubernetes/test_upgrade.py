@@ -1,4 +1,4 @@
-"""The releases and values of 8b98c12d, which has no pre-shared secret, keep working."""
+"""Releases without a pre-shared secret, and the rolling upgrade from the previous release."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -6,13 +6,12 @@ from datetime import UTC, datetime, timedelta
 import images
 import machine
 from client import pull, push
-from control_plane import Object, previous_chart
+from control_plane import PREVIOUS_RELEASE, Object, previous_chart
 from local_cluster import until
 from release import BOOTSTRAP, LOGIN, ReleaseTest, secret
 from sandbox import WORK
 
-PREVIOUS = "8b98c12d"
-PREVIOUS_IMAGE = {"image": {"tag": PREVIOUS}}
+PREVIOUS_IMAGE = {"image": {"tag": PREVIOUS_RELEASE}}
 CURRENT_IMAGE = {"image": {"tag": images.VERSION}}
 
 
@@ -38,7 +37,7 @@ def init_as_printed(test: ReleaseTest, notes: str) -> None:
     test.add_account()
 
 
-class PreviousValues(ReleaseTest):
+class WithoutSecret(ReleaseTest):
     def test_default_values_serve_after_the_printed_command(self) -> None:
         init_as_printed(self, self.deploy("paris", {}))
         self.assertEqual(push(self.registry(), LOGIN), pull(self.registry(), LOGIN))
@@ -55,16 +54,25 @@ class PreviousValues(ReleaseTest):
         self.deploy("paris", init_within(-1))
         self.assert_bootstrap_is_blocked("paris-0")
 
+    def test_release_adopts_the_secret_and_grows(self) -> None:
+        init_as_printed(self, self.deploy("paris", {}))
+        manifest = push(self.registry(), LOGIN)
+        for values in ({"bootstrap": BOOTSTRAP | {"mode": "auto"}}, {"replicas": 3}):
+            self.deploy("paris", values, "--reset-then-reuse-values")
+            self.wait_for_rollout()
+        self.assertEqual(pull(self.address("paris-2"), LOGIN), manifest)
+        self.assertEqual(self.members(), ["paris", "paris-1", "paris-2"])
+
 
 class Upgrade(ReleaseTest):
     @classmethod
     def setUpClass(cls) -> None:
-        assert (WORK / "previous").exists(), f"the previous programs are missing: run .ci/build-release {PREVIOUS}"
+        assert (WORK / "previous").exists(), f"programs are missing: run .ci/build-release {PREVIOUS_RELEASE}"
         machine.start()
-        machine.load(images.longshore_from(WORK / "previous", f"images.example.com/longshore:{PREVIOUS}"))
+        machine.load(images.longshore_from(WORK / "previous", f"images.example.com/longshore:{PREVIOUS_RELEASE}"))
 
     def test_rolling_upgrade_fails_no_client(self) -> None:
-        self.deploy("paris", init_within(1) | PREVIOUS_IMAGE, chart=previous_chart(PREVIOUS))
+        self.deploy("paris", init_within(1) | PREVIOUS_IMAGE, chart=previous_chart())
         join_with_token(self)
         self.kubectl("delete", "secret", "longshore-paris-join")
         with self.traffic():
@@ -73,12 +81,3 @@ class Upgrade(ReleaseTest):
         self.wait_until_healthy()
         running = self.kubectl("get", "pods", "--output=jsonpath={.items[*].spec.containers[0].image}")
         self.assertEqual(running.split(), [images.LONGSHORE] * 3)
-
-    def test_upgraded_release_adopts_the_secret_and_grows(self) -> None:
-        init_as_printed(self, self.deploy("paris", PREVIOUS_IMAGE, chart=previous_chart(PREVIOUS)))
-        manifest = push(self.registry(), LOGIN)
-        for values in (CURRENT_IMAGE, {"bootstrap": BOOTSTRAP | {"mode": "auto"}}, {"replicas": 3}):
-            self.deploy("paris", values, "--reset-then-reuse-values")
-            self.wait_for_rollout()
-        self.assertEqual(pull(self.address("paris-2"), LOGIN), manifest)
-        self.assertEqual(self.members(), ["paris", "paris-1", "paris-2"])

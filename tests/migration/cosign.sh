@@ -19,7 +19,7 @@ cosign generate-key-pair
 sign "$SOURCE/tags@$(push_index "$SOURCE/tags:v1")"
 sign --registry-referrers-mode oci-1-1 "$SOURCE/referrers@$(push_image "$SOURCE/referrers:v1")"
 unsigned=$(push_image "$SOURCE/tags:unsigned")
-cli upstream add vendor --url "https://$SOURCE" --prefix vendor --ttl 1s --negative-ttl 1s "${LOOPBACK[@]}"
+cli upstream create vendor --url "https://$SOURCE" --prefix vendor --ttl 1s --negative-ttl 1s "${LOOPBACK[@]}"
 
 say "signatures are verified through the cache"
 verify_both "$REGISTRY"

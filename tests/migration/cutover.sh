@@ -35,7 +35,7 @@ tags() { crane ls --omit-digest-tags "$REGISTRY/team/app" | paste -sd' '; }
 same "the merged tag list" "$(tags)" "latest unread v1"
 
 say "push replication shows new pushes to the clients of the source"
-cli mirror push / "https://$SOURCE" --name rollback "${connection[@]}" --wait
+cli mirror create / "https://$SOURCE" --name rollback "${connection[@]}" --wait
 assert_image "$SOURCE/team/app:latest" "$latest"
 cli mirror remove rollback
 

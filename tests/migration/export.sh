@@ -8,7 +8,7 @@ untagged=$(push_image "$REGISTRY/team/app:v1")
 index=$(push_index "$REGISTRY/team/app:v1")
 referrer=$(attach "$REGISTRY/team/app:v1")
 base=$(push_image "$REGISTRY/team/tool:base")
-cli export team --to transfer/full
+cli export team --output transfer/full
 
 say "regctl copies the full export into another registry"
 regctl image copy --referrers "ocidir://transfer/full@$index" "$SOURCE/app:v1"
@@ -25,7 +25,7 @@ moved=$(crane digest "$REGISTRY/team/tool:base")
 # One image needs nothing from the full export, and one needs only blobs of another repository.
 crane append --new_layer layer.tar --new_tag "$REGISTRY/team/added:v1"
 crane copy "$REGISTRY/team/app:v1" "$REGISTRY/team/copy:v1"
-cli export team --to transfer/delta.tar --since transfer/full
+cli export team --output transfer/delta.tar --since transfer/full
 [ "$(stat -c %s transfer/delta.tar)" -lt 1000000 ] || fail "the incremental export holds a layer of the full one"
 
 say "a second cluster refuses the incremental export without its base"

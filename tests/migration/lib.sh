@@ -38,7 +38,7 @@ LOOPBACK=(--allow-network 127.0.0.0/8 --ca-file "$SSL_CERT_FILE")
 # A client that falls back to Docker Hub reaches a closed port on loopback.
 echo "127.0.0.1 localhost $HOST docker-io.$HOST ${SOURCE%:*} docker.io index.docker.io registry-1.docker.io" >hosts
 mount --bind hosts /etc/hosts
-cluster-cli certificate 127.0.0.1 "$HOST" "*.$HOST" "${SOURCE%:*}" --out tls >/dev/null
+cluster-cli cert self-signed 127.0.0.1 "$HOST" "*.$HOST" "${SOURCE%:*}" --output tls >/dev/null
 
 # start_cluster REGIONS [PORT]: without logins. The peer ports are 2000 above the registry's.
 start_cluster() {

@@ -10,7 +10,7 @@ say "existing images and their referrers are replicated"
 index=$(push_index "$REGISTRY/team/app:v1")
 referrer=$(attach "$REGISTRY/team/app:v1")
 push_image "$REGISTRY/private/app:v1"
-cli mirror push team "https://$SOURCE" --deletes --username ci --password-file password "${LOOPBACK[@]}" --wait
+cli mirror create team "https://$SOURCE" --prune --username ci --password-file password "${LOOPBACK[@]}" --wait
 assert_image "$SOURCE/team/app:v1" "$index"
 same "the referrer" "$(referrers "$SOURCE/team/app:v1")" "$referrer"
 is_absent "$SOURCE/private/app:v1"

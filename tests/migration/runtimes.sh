@@ -8,7 +8,7 @@ push_image "$SOURCE/team/app:v1"
 push_image "$REGISTRY/library/nginx:stable"
 : >requests.log
 
-cli upstream add docker.io --url "https://$SOURCE" --prefix docker.io "${LOOPBACK[@]}"
+cli upstream create docker.io --url "https://$SOURCE" --prefix docker.io "${LOOPBACK[@]}"
 secret=$(cli robot create nodes --ttl 1d)
 cli grant nodes pull docker.io
 cli access require-login

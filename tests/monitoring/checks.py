@@ -59,13 +59,13 @@ def optional_features_are_turned_on() -> None:
     Path("backups").mkdir()
     regions.enable_tls_and_backups()
     serve("127.0.0.1", 8080, Receiver)
-    cli("webhook allow --network 127.0.0.1/32 --port 8080 --plain")
-    cli("webhook add deploy http://127.0.0.1:8080/ --threshold 2 --backoff 100ms")
+    cli("webhook allow --network 127.0.0.1/32 --port 8080 --http")
+    cli("webhook create deploy http://127.0.0.1:8080/ --threshold 2 --backoff 100ms")
     # Nothing listens at this address. A pause keeps the alerts silent until their fault.
-    remote = "http://127.0.0.1:8081 --allow-http --allow-network 127.0.0.1 --skip-check"
-    cli(f"upstream add hub --url {remote}")
+    remote = "http://127.0.0.1:8081 --allow-http --allow-network 127.0.0.1 --skip-checks"
+    cli(f"upstream create hub --url {remote}")
     cli(f"import start old --prefix old --from {remote}")
-    cli(f"mirror push team {remote}")
+    cli(f"mirror create team {remote}")
     cli("import pause old")
     cli("mirror pause team")
     cli("policy set team --quota 10GB")

@@ -172,7 +172,7 @@ def scans_lack_a_worker_and_then_a_good_database() -> None:
     scans.push(DATABASE, database(advisories))
     until("the repairs", lambda: not query('ALERTS{alertname=~"LongshoreScan.*"}'))
     cli("gate set scanned --deny high --pulls")
-    cli("scan exception add CVE-2099-0001 scanned --ttl 1h --reason unreachable")
+    cli("scan exception create CVE-2099-0001 scanned --ttl 1h --reason unreachable")
     until("the gate to serve the image", lambda: "it passes" in cli("gate check scanned/app:v1").stdout)
     with fires("PullRefusalScheduled"):
         cli("scan exception remove CVE-2099-0001 scanned")

@@ -54,7 +54,7 @@ eventually serves_blob http://127.0.0.1:5000
 passed "the watchdog restarts a frozen node"
 
 install -D -m 644 -t /etc/systemd/system/longshore.service.d /usr/share/doc/longshore/config/systemd/low-ports.conf
-cluster-cli cert self-signed 127.0.0.1 --out /etc/longshore
+cluster-cli cert self-signed 127.0.0.1 --output /etc/longshore
 chgrp longshore /etc/longshore/registry.key
 chmod 640 /etc/longshore/registry.key
 install -m 600 /dev/stdin /etc/longshore/node.env <<'END'

@@ -62,7 +62,7 @@ unpack_tarball() {
 initialise() {
   eventually request http://127.0.0.1:5100/healthz
   "$@" init --region paris
-  "$@" user add tester --password-stdin <<<"$PASSWORD"
+  "$@" user create tester --password-stdin <<<"$PASSWORD"
   "$@" grant tester all ''
 }
 

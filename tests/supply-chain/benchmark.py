@@ -64,7 +64,7 @@ def rescan_is_timed() -> None:
     first = database(advisory_file(["CVE-2099-0001"]))
     push(DATABASE, first)
     cli(f"scan database set {DATABASE}")
-    options = ("--registry=http://127.0.0.1:5000", "--password-file=scanner.secret", f"--jobs={JOBS}")
+    options = ("--registry=http://127.0.0.1:5000", "--password-file=scanner.secret", f"--concurrency={JOBS}")
     start("worker", "cluster-cli", "scan", "worker", *options)
     with ThreadPoolExecutor(JOBS) as pool:
         list(pool.map(push_image, range(IMAGES)))

@@ -381,7 +381,7 @@ def killed_leader_loses_no_job() -> None:
 
 
 def second_cluster_scans_with_an_exported_database() -> None:
-    cli("export tools/trivy-db --to exported")
+    cli("export tools/trivy-db --output exported")
     for name in ("worker", *REGIONS):
         stop(name)
     # This takes the first node's address, so that it initializes a cluster.
@@ -399,7 +399,7 @@ def second_cluster_scans_with_an_exported_database() -> None:
 def scans_are_repeated_after_a_total_loss() -> None:
     Path("oslo.key").write_text(os.urandom(32).hex())
     cli("backup oslo.backup --key-file oslo.key")
-    cli("export / --to everything")
+    cli("export / --output everything")
     for name in ("worker", "oslo"):
         stop(name)
     shutil.rmtree("oslo")

@@ -185,7 +185,7 @@ def attached_kinds(image: Image) -> list[str]:
 
 
 def add_key_signer(name: str) -> None:
-    cli(f"signer add {name} --key {name}.pub")
+    cli(f"signer create {name} --key-file {name}.pub")
     cli(f"gate set {name} --tags 'prod*' --signed-by {name}")
 
 
@@ -206,7 +206,7 @@ def cluster_starts_with_signers_and_gates() -> None:
         run("cosign", "generate-key-pair", f"--output-key-prefix={key}")
     add_key_signer("release")
     mocks.update((name, Sigstore(Path(name))) for name in ("trusted", "untrusted"))
-    cli(f"signer add keyless --issuer {ISSUER} --identity '{ISSUER}/team/*' --trusted-root {mocks['trusted'].root}")
+    cli(f"signer create keyless --issuer {ISSUER} --identity '{ISSUER}/team/*' --trusted-root {mocks['trusted'].root}")
     cli("gate set keyless --tags 'prod*' --signed-by keyless")
 
 

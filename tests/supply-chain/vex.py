@@ -146,7 +146,7 @@ def import_excuses_nothing_that_trivy_reports() -> None:
 
 def later_import_withdraws_only_imported_exceptions() -> None:
     advisory = "CVE-2099-0001"
-    cli(f"scan exception add {advisory} team --package libdemo --ttl 1h --reason planned")
+    cli(f"scan exception create {advisory} team --package libdemo --ttl 1h --reason planned")
     import_cases({advisory: [fixed(APK), fixed(NPM)]})
     import_cases({advisory: [affected(3, f"{APK}@1.0-r0")]})
     items = json.loads(cli(f"scan exception list --advisory {advisory} --json").stdout)["items"]

@@ -45,7 +45,7 @@ async function signIn(name, url = `${paris.url}/console/repositories`) {
 before(async () => {
   cluster = await Cluster.start({ regions: ["paris"] });
   [paris] = cluster.regions;
-  await cluster.cli("cert", "self-signed", "localhost", "127.0.0.1", "--out", ".");
+  await cluster.cli("cert", "self-signed", "localhost", "127.0.0.1", "--output", ".");
   await keycloak.start(cluster.directory);
   for (const name of ["staff", "engineering", "guests"]) await keycloak.create("groups", { name });
   await keycloak.addUser("web-dev", ["staff", "engineering"]);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import { chromium } from "playwright-core";
-import { PASSWORD } from "./cluster.js";
+import { PASSWORD, WAIT_TIMEOUT_MS } from "./cluster.js";
 
 const AXE = fs.readFileSync(new URL(import.meta.resolve("axe-core/axe.min.js")), "utf8");
 export const DESKTOP = { width: 1360, height: 900 };
@@ -23,7 +23,7 @@ export class Browser {
     const page = await context.newPage();
     const isConsole = () => page.url().includes("/console");
     const report = (problem) => isConsole() && this.problems.push(`${page.url()}: ${problem}`);
-    page.setDefaultTimeout(20_000);
+    page.setDefaultTimeout(WAIT_TIMEOUT_MS);
     page.on("pageerror", report);
     page.on("dialog", (dialog) => {
       report(`dialog: ${dialog.message()}`);

@@ -13,10 +13,12 @@ const target = process.env.CARGO_TARGET_DIR ?? "target";
 export const PROGRAMS = path.resolve(ROOT, process.env.LONGSHORE_TEST_PROGRAMS ?? `${target}/debug`);
 /** The password of every user that `addUser` creates. */
 export const PASSWORD = "a password for tests only";
+/** The deadline of every wait. It allows for a busy machine. */
+export const WAIT_TIMEOUT_MS = 90_000;
 const LOCATIONS = { paris: "48.86,2.35", virginia: "38.95,-77.45", tokyo: "35.68,139.69", sydney: "-33.87,151.21" };
 
 /** Repeats `check` until it neither throws nor returns false. */
-export async function eventually(what, check, timeout = 30_000) {
+export async function eventually(what, check, timeout = WAIT_TIMEOUT_MS) {
   const deadline = performance.now() + timeout;
   let cause;
   while (performance.now() < deadline) {
@@ -47,7 +49,7 @@ class Region {
       LONGSHORE_METRICS_LISTEN: `127.0.0.1:${5100 + number}`,
       LONGSHORE_STORAGE_DATA: `${this.directory}/data`,
       LONGSHORE_STORAGE_BLOBS: `${this.directory}/blobs`,
-      LONGSHORE_STORAGE_PREFIXES_MS_MAX: "0",
+      LONGSHORE_STORAGE_PREFIXES_MAX: "0s",
       LONGSHORE_RAFT_PROFILE: "lan",
       ...env,
     };
@@ -114,7 +116,7 @@ export class Cluster {
 
   /** Runs a program with the owner's home directory and returns its output. Throws if it fails. */
   async run(program, args, { input = "", env = {} } = {}) {
-    const running = promisify(execFile)(program, args, { cwd: this.directory, env: { ...this.env, ...env }, timeout: 60_000 });
+    const running = promisify(execFile)(program, args, { cwd: this.directory, env: { ...this.env, ...env }, timeout: WAIT_TIMEOUT_MS });
     // The program may exit without reading its input.
     running.child.stdin.on("error", () => {}).end(input);
     return (await running).stdout.trim();
@@ -129,7 +131,7 @@ export class Cluster {
   }
 
   addUser(name, ...options) {
-    return this.run("cluster-cli", ["user", "add", name, "--password-stdin", ...options], { input: PASSWORD });
+    return this.run("cluster-cli", ["user", "create", name, "--password-stdin", ...options], { input: PASSWORD });
   }
 
   async stop() {

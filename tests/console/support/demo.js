@@ -53,12 +53,12 @@ const SETTINGS = [
   "grant deployer pull payments",
   "robot issuer approve https://127.0.0.1:8443 payments",
   "role set auditor view",
-  "webhook allow --network 127.0.0.0/8 --port 8080 --plain",
-  "webhook add deploy http://127.0.0.1:8080/deploy --prefix payments --kind tag-moved",
-  "webhook add chat http://127.0.0.1:8080/broken --prefix web --kind tag-moved",
-  `upstream add vendor --size 50GB --url ${REMOTE}`,
+  "webhook allow --network 127.0.0.0/8 --port 8080 --http",
+  "webhook create deploy http://127.0.0.1:8080/deploy --prefix payments --kind tag-moved",
+  "webhook create chat http://127.0.0.1:8080/broken --prefix web --kind tag-moved",
+  `upstream create vendor --size 50GB --url ${REMOTE}`,
   `import start old --from ${REMOTE}`,
-  `mirror push releases ${REMOTE}`,
+  `mirror create releases ${REMOTE}`,
 ];
 
 /** What the admin of `payments` has set through the management API. */
@@ -121,7 +121,7 @@ export async function pushVulnerableImage(cluster, registry, scale) {
     finding("CVE-2099-0852", "currency-format", "low", "Slow matching of long currency codes"),
   ];
   await scanner.scan(1, { [repository]: findings });
-  await cluster.cli("scan", "exception", "add", "CVE-2099-0417", repository, "--ttl", "30d", "--reason", "The gateway limits nesting");
+  await cluster.cli("scan", "exception", "create", "CVE-2099-0417", repository, "--ttl", "30d", "--reason", "The gateway limits nesting");
   return `/console/image?repository=${repository}&reference=v3.2.0`;
 }
 

@@ -7,7 +7,7 @@ import { Registry } from "./registry.js";
 /** Where `Scanner.start` pushes an invented advisory database. */
 export const DATABASE = "tools/trivy-db:2";
 const DATABASE_AGE_MS = 3 * 3_600_000;
-const SCANNER = "trivy 0.70.0";
+const SCANNER = "trivy 0.70.0 (analysis 2)";
 const TRIVY = "application/vnd.aquasec.trivy";
 
 export function finding(advisory, name, severity, title = `An invented flaw in ${name}`) {

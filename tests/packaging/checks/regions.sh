@@ -7,7 +7,7 @@ cd "$SCRATCH"
 export HOME=$SCRATCH
 cluster-cli dev --open &
 eventually cluster-cli wait --for ready=tokyo --timeout 5s
-cluster-cli user add tester --password-stdin <<<"$PASSWORD"
+cluster-cli user create tester --password-stdin <<<"$PASSWORD"
 
 push_image 5001
 pull_image 5003
