@@ -49,8 +49,6 @@ pub(crate) enum FaultSpec {
     BitRot,
     /// Blob files are deleted.
     LostFiles,
-    /// A rolling restart that enables a newer metadata format. Happens once per run.
-    Upgrade,
     /// A region loses all its disks, and empty nodes replace its own.
     Replace,
     /// A region of one member leaves, and joins again as a new one.
@@ -202,7 +200,6 @@ impl FaultSpec {
             FaultSpec::CorruptMetadata(MetadataFile::State) => "corrupt state",
             FaultSpec::BitRot => "bit rot",
             FaultSpec::LostFiles => "lost files",
-            FaultSpec::Upgrade => "rolling upgrade",
             FaultSpec::Replace => "region replaced",
             FaultSpec::Leave => "region leaves and joins",
             FaultSpec::SiblingLeave => "sibling leaves and joins",
@@ -263,7 +260,6 @@ impl FaultSpec {
             FaultSpec::Destroy | FaultSpec::SiblingLeave | FaultSpec::Zone(_) => QuorumImpact::EntireBudget,
             FaultSpec::Partition(Partition::Ring | Partition::Bridge)
             | FaultSpec::RollingRestart
-            | FaultSpec::Upgrade
             | FaultSpec::Replace
             | FaultSpec::Leave
             | FaultSpec::CorruptMetadata(_)

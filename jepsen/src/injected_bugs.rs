@@ -6,7 +6,6 @@ use clap::Args;
 use domain::injected::Bug;
 use serde::Serialize;
 use tests::bucket::proxy::Fault;
-use tests::rotation::Rotation;
 use tokio::time::Instant;
 
 use crate::checker::{Verdict, VerdictStatus};
@@ -14,7 +13,7 @@ use crate::fault::{FaultSpec, NodeDisk};
 use crate::outcome::Outcome;
 use crate::partition::Partition;
 use crate::run::RunSpec;
-use crate::runner::{RunError, Runner, default_seed, report_unsupported_faults, runs_dir};
+use crate::runner::{DEFAULT_SEED, RunError, Runner, report_unsupported_faults, runs_dir};
 use crate::scenario::{SCENARIOS, Scenario};
 
 /// Runs are short, because most violations occur early but are only checked at the end.
@@ -29,19 +28,17 @@ pub(crate) struct Options {
     /// Time limit for detecting each bug
     #[arg(long, default_value_t = 300)]
     seconds: u64,
-    /// Seed of the first run for each bug. Default: the process id
-    #[arg(long)]
-    seed: Option<u64>,
+    /// Seed of the first run for each bug
+    #[arg(long, default_value_t = DEFAULT_SEED)]
+    seed: u64,
     /// Print the results as JSON
     #[arg(long)]
     json: bool,
-    #[command(flatten)]
-    rotation: Rotation,
 }
 
 impl Options {
-    /// The bugs to inject, and how many the rotation leaves out.
-    fn select(&self) -> (Vec<(Bug, Strategy)>, usize) {
+    /// The bugs to inject.
+    fn select(&self) -> Vec<(Bug, Strategy)> {
         let requested = if self.bugs.is_empty() { Bug::ALL } else { &self.bugs };
         let mut candidates = Vec::new();
         for &bug in requested {
@@ -50,8 +47,7 @@ impl Options {
                 None => eprintln!("{bug}: only tested by `tests/simulation`"),
             }
         }
-        let (selected, left_out) = self.rotation.split(candidates);
-        (selected, left_out.len())
+        candidates
     }
 }
 
@@ -181,7 +177,7 @@ fn detect(runner: &Runner, bug: Bug, strategy: &Strategy, options: &Options) -> 
     if !scenario.can_run() {
         return Ok(None);
     }
-    let (started, first) = (Instant::now(), options.seed.unwrap_or_else(default_seed));
+    let started = Instant::now();
     let mut detection = Detection {
         bug: bug.to_string(),
         about: bug.about(),
@@ -191,7 +187,7 @@ fn detect(runner: &Runner, bug: Bug, strategy: &Strategy, options: &Options) -> 
         seconds: 0,
     };
     while detection.caught_by.is_none() && detection.seconds < options.seconds {
-        let seed = first + detection.runs;
+        let seed = options.seed + detection.runs;
         let folder = runs_dir().join(format!("planted-{bug}-{seed}"));
         detection.runs += 1;
         match runner.run(&RunSpec { scenario, injected_bug: Some(bug), seed, seconds: strategy.seconds, folder }) {
@@ -213,12 +209,8 @@ fn detect(runner: &Runner, bug: Bug, strategy: &Strategy, options: &Options) -> 
 pub(crate) fn run(options: &Options) -> Result<ExitCode, String> {
     tests::binaries::node_with_injected_bugs();
     let Some(runner) = Runner::prepare("planted")? else { return Ok(Outcome::NotRun.into()) };
-    let (selected, left_out) = options.select();
-    if left_out > 0 {
-        eprintln!("left out by the rotation: {left_out} of {} injected bugs", selected.len() + left_out);
-    }
     let (mut detections, mut outcomes) = (Vec::new(), Vec::new());
-    for (bug, strategy) in selected {
+    for (bug, strategy) in options.select() {
         if let Some(detection) = detect(&runner, bug, &strategy, options)? {
             eprintln!("{}", describe(&detection));
             outcomes.push(if detection.caught_by.is_some() { Outcome::Held } else { Outcome::Broken });
@@ -266,8 +258,6 @@ fn table(detections: &[Detection]) -> String {
 
 #[cfg(test)]
 mod test {
-    use clap::FromArgMatches as _;
-
     use super::*;
     use crate::invariant::Invariant;
 
@@ -275,17 +265,6 @@ mod test {
     fn every_strategy_names_a_scenario() {
         for strategy in Bug::ALL.iter().filter_map(|bug| strategy_for(*bug)) {
             assert!(SCENARIOS.iter().any(|scenario| scenario.name == strategy.scenario), "{}", strategy.scenario);
-        }
-    }
-
-    #[test]
-    fn rotation_spends_no_place_on_a_bug_of_the_simulation() {
-        let candidates = Bug::ALL.iter().filter_map(|bug| strategy_for(*bug)).count();
-        for key in 0..Bug::ALL.len() {
-            let command = Options::augment_args(clap::Command::new("planted"));
-            let matches = command.get_matches_from(["planted", "--rotate", &key.to_string(), "--count=3"]);
-            let (selected, left_out) = Options::from_arg_matches(&matches).unwrap().select();
-            assert_eq!((selected.len(), left_out), (3, candidates - 3));
         }
     }
 

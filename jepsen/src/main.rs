@@ -57,7 +57,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::observations::Observations;
 use crate::outcome::Outcome;
 use crate::run::RunSpec;
-use crate::runner::{Runner, default_seed, prepare_scenarios, print_summary, run_all, runs_dir};
+use crate::runner::{DEFAULT_SEED, Runner, prepare_scenarios, print_summary, run_all, runs_dir};
 use crate::scenario::{DEFAULT_SECONDS, SCENARIOS, Scenario};
 
 #[derive(Debug, Parser)]
@@ -106,9 +106,9 @@ enum Command {
 struct RunOptions {
     /// Scenario name, as shown by `jepsen list`
     scenario: String,
-    /// Seed for all random choices. Default: the process id
-    #[arg(long)]
-    seed: Option<u64>,
+    /// Seed for all random choices
+    #[arg(long, default_value_t = DEFAULT_SEED)]
+    seed: u64,
     /// Minimum duration of the faults; the run continues until it is conclusive
     #[arg(long, default_value_t = DEFAULT_SECONDS)]
     seconds: u64,
@@ -186,7 +186,7 @@ fn run_one(run: &RunOptions) -> Result<ExitCode, String> {
         .iter()
         .find(is_requested)
         .ok_or_else(|| format!("unknown scenario {}; see `jepsen list`", run.scenario))?;
-    let seed = run.seed.unwrap_or_else(default_seed);
+    let seed = run.seed;
     let folder = match &run.out {
         Some(folder) => folder.clone(),
         None => runs_dir().join(format!("{}-{seed}", scenario.name)),
@@ -204,14 +204,9 @@ fn measure(options: &wan_benchmark::Options) -> Result<ExitCode, String> {
 
 /// Runs the scenarios that `options` select.
 fn smoke(options: &smoke::Options) -> Result<ExitCode, String> {
-    let (runs, seed) = (runs_dir(), options.seed.unwrap_or_else(default_seed));
-    let (selected, left_out) = options.select();
+    let runs = runs_dir();
+    let seed = options.seed;
     let runner = prepare_scenarios("smoke")?;
-    let names = |scenarios: &[&Scenario]| scenarios.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
-    println!("selected scenarios: {}", names(&selected));
-    if !left_out.is_empty() {
-        println!("left out by the rotation: {}", names(&left_out));
-    }
     let spec = |scenario: &'static Scenario| RunSpec {
         scenario: *scenario,
         injected_bug: None,
@@ -219,6 +214,6 @@ fn smoke(options: &smoke::Options) -> Result<ExitCode, String> {
         seconds: options.seconds(scenario),
         folder: runs.join(format!("{}-{seed}", scenario.name)),
     };
-    let specs: Vec<RunSpec> = selected.into_iter().map(spec).collect();
+    let specs: Vec<RunSpec> = options.select().map(spec).collect();
     Ok(run_all(runner.as_ref(), &specs).into())
 }

@@ -178,7 +178,6 @@ impl<'a> FaultContext<'a> {
             FaultSpec::Pause => process::pause(self).await,
             FaultSpec::Restart => process::restart(self).await,
             FaultSpec::RollingRestart => process::rolling_restart(self).await,
-            FaultSpec::Upgrade => process::upgrade(self).await,
             FaultSpec::CpuStarvation => process::starve_cpu(self).await,
             FaultSpec::ClockSkew => process::skew_clock(self).await,
             FaultSpec::PowerLoss => disk::power_loss(self).await,

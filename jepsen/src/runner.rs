@@ -19,9 +19,7 @@ pub(crate) fn runs_dir() -> PathBuf {
     tests::binaries::target_directory().join("jepsen")
 }
 
-pub(crate) fn default_seed() -> u64 {
-    u64::from(std::process::id())
-}
+pub(crate) const DEFAULT_SEED: u64 = 1;
 
 /// Why a run has no verdicts.
 #[derive(Debug)]

@@ -55,27 +55,6 @@ pub(super) async fn rolling_restart(context: &FaultContext<'_>) -> InjectionResu
     Ok(Injection::Done)
 }
 
-/// Enables the newest metadata format with a rolling restart. The cluster must then raise its format level.
-pub(super) async fn upgrade(context: &FaultContext<'_>) -> InjectionResult {
-    let mut were_old = false;
-    for member in &context.testbed.members {
-        were_old |= member.upgrade()?;
-    }
-    if !were_old {
-        return Ok(Injection::Skipped("the cluster is already upgraded".to_owned()));
-    }
-    let old = context.testbed.cluster_status().await.map_or(0, |status| status.format_level);
-    rolling_restart(context).await?;
-    let raised = tool::until(WAIT_TIMEOUT, async || match context.testbed.cluster_status().await?.format_level {
-        level if level > old => Ok(()),
-        level => Err(format!("the format level is still {level}")),
-    });
-    if let Err(error) = raised.await {
-        context.testbed.recorder.record_liveness_violation("", format!("all members were upgraded, but {error}"));
-    }
-    Ok(Injection::Done)
-}
-
 pub(super) async fn stop(testbed: &Testbed, member: &Member, node: &mut Node) {
     let Some(mut process) = node.process.take() else { return };
     process.terminate();

@@ -387,10 +387,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "rolling",
-        about: "repeated rolling restarts, including one metadata format upgrade",
-        // The lowest level at which a cluster can issue node certificates.
-        settings: &[("raft.format_level_max", "4")],
-        kinds: &[FaultSpec::RollingRestart, FaultSpec::Restart, FaultSpec::TransferLeader, FaultSpec::Upgrade],
+        about: "repeated rolling restarts",
+        kinds: &[FaultSpec::RollingRestart, FaultSpec::Restart, FaultSpec::TransferLeader],
         specific_invariants: &[Invariant::ResumableUploads, Invariant::Policies],
         ..DEFAULTS
     },

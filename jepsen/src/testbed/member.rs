@@ -161,14 +161,6 @@ impl Member {
         fs::write(&self.config, settings.render()).map_err(|error| format!("{}: {error}", self.config.display()))
     }
 
-    /// Removes the format level limit from the configuration for the next start. Returns true if there was one.
-    pub(crate) fn upgrade(&self) -> Result<bool, String> {
-        let text = fs::read_to_string(&self.config).map_err(|error| format!("{}: {error}", self.config.display()))?;
-        let newer: String = text.split_inclusive('\n').filter(|line| !line.contains("format_level_max")).collect();
-        fs::write(&self.config, &newer).map_err(|error| format!("{}: {error}", self.config.display()))?;
-        Ok(newer != text)
-    }
-
     /// Starts the node unless it is running.
     pub(crate) fn start(&self, node: &mut Node) -> Result<(), String> {
         if node.process.is_none() {

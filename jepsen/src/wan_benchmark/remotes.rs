@@ -42,7 +42,7 @@ async fn cache(host: &Host) -> Result<(), String> {
     let regions = Regions::create(host, 2, path)?;
     regions.form_cluster(1).await?;
     let (_server, upstream) = distribution(&regions, 1).await?;
-    regions.cli(0, &format!("upstream add far --prefix far --url http://{upstream} {ALLOWED}")).await?;
+    regions.cli(0, &format!("upstream create far --prefix far --url http://{upstream} {ALLOWED}")).await?;
     let [near, far] = [0, 1].map(|index| regions.member(index).command_prefix());
     let pull = async |registry: &str, tag: String| -> Result<Duration, String> {
         let image = Image::new(&[48 * MIB, 24 * MIB, 7 * MIB, MIB, 4096])?;

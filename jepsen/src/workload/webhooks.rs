@@ -41,14 +41,13 @@ impl Webhooks {
             second if OUTAGE_S.contains(&second) => Reaction::Reset,
             _ => Reaction::random(&mut random),
         });
-        operator.try_run(&format!("webhook allow --plain --network {address} --port {}", receiver.port)).await?;
+        operator.try_run(&format!("webhook allow --http --network {address} --port {}", receiver.port)).await?;
         let regions: BTreeSet<&String> = members.iter().map(|endpoints| &endpoints.region).collect();
         let bound = regions.into_iter().map(|region| (region.clone(), format!(" --region {region}")));
         let mut names = Vec::new();
         for (name, region) in bound.chain([("leader".to_owned(), String::new())]) {
-            operator
-                .try_run(&format!("webhook add {name} {}/{name} {KIND_FLAGS} {DELIVERY_FLAGS}{region}", receiver.url))
-                .await?;
+            let url = format!("{}/{name}", receiver.url);
+            operator.try_run(&format!("webhook create {name} {url} {KIND_FLAGS} {DELIVERY_FLAGS}{region}")).await?;
             names.push(name);
         }
         Ok(Webhooks { receiver, operator, names })

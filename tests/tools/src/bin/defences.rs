@@ -10,7 +10,6 @@ use std::{fs, thread};
 
 use clap::Parser;
 use tests::binaries::{remove_package_variables, repository};
-use tests::rotation::Rotation;
 use tests::security_controls::switches::{Diagnostic, SWITCH_VARIABLE, add_switches, parse_errors, take_suspects};
 use tests::security_controls::{SecurityControl, Sources, load, read_sources};
 
@@ -40,12 +39,10 @@ struct Arguments {
     /// run leaves mutants in the source
     #[arg(long)]
     in_place: bool,
-    #[command(flatten)]
-    rotation: Rotation,
 }
 
 fn main() -> ExitCode {
-    let Arguments { words, check, list, in_place, rotation } = match Arguments::try_parse() {
+    let Arguments { words, check, list, in_place } = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(usage) => {
             eprint!("{usage}");
@@ -67,11 +64,6 @@ fn main() -> ExitCode {
     if controls.is_empty() {
         eprintln!("error: no control matches; --list shows all controls");
         return ExitCode::from(64);
-    }
-    let (controls, left_out) = rotation.split(controls);
-    if !left_out.is_empty() {
-        let total = controls.len() + left_out.len();
-        eprintln!("left out by the rotation: {} of {total} security mutants", left_out.len());
     }
     if list {
         for SecurityControl { id, file, edit, .. } in &controls {

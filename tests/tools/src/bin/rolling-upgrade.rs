@@ -1,9 +1,9 @@
-//! A rolling upgrade from an earlier release, after which the first region grows to three members. Clients push and
-//! pull throughout. `.ci/run --full upgrade` runs it.
+//! A rolling upgrade from the previous release, after which the first region grows to three members. Clients push
+//! and pull throughout. `.ci/run upgrade` runs it.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,7 +14,6 @@ use tests::environment::isolate;
 use tests::image::Image;
 use tests::layout::Member;
 use tests::metrics::metric;
-use tests::operator::Operator;
 use tests::registry::Registry;
 use tests::wait;
 use tokio::process::Command;
@@ -26,12 +25,6 @@ const PUSHES_PER_STEP: usize = 10;
 const PAUSE_WHILE_JOINING: Duration = Duration::from_secs(2);
 /// The same pause during rollbacks. It limits the images that those members must copy.
 const PAUSE_WHILE_ROLLING_BACK: Duration = Duration::from_millis(500);
-/// The first format level with read leases.
-const LEASE_LEVEL: u32 = 12;
-/// The first format level with several members in a region.
-const MEMBERS_LEVEL: u32 = 14;
-/// The format level of the newest release, to which an operator must be able to go back.
-const ROLLBACK_LEVEL: u32 = 18;
 const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#;
 /// The nodes 3 and 4 of the layout.
 const SIBLINGS: [Member; 2] = [Member::new("paris", "paris-2"), Member::new("paris", "paris-3")];
@@ -99,13 +92,11 @@ async fn upgrade_and_roll_back(cluster: &mut Cluster, load: &Load, old_node: &Pa
     load.pause.set(Duration::ZERO);
 }
 
-async fn upgrade(cluster: &mut Cluster, load: &Load, old_level: u32) {
+async fn upgrade(cluster: &mut Cluster, load: &Load) {
+    let old_level = cluster.cluster_status().await.expect("a status").format_level;
     load.await_progress().await;
     for index in 0..3 {
         assert_eq!(cluster.cluster_status().await.expect("a status").format_level, old_level, "an old node still runs");
-        for upgraded in cluster.regions[..index].iter().filter(|_| old_level < LEASE_LEVEL) {
-            assert_eq!(metric(upgraded, LEASED_READS).await, Ok(0), "an old leader would not honour a read lease");
-        }
         load.stopped.set(Some(index));
         cluster.stop(index).await;
         load.await_progress().await;
@@ -120,9 +111,6 @@ async fn upgrade(cluster: &mut Cluster, load: &Load, old_level: u32) {
             .await;
             load.await_progress().await;
         }
-        if index == 1 && old_level < MEMBERS_LEVEL {
-            check_members_need_the_upgrade(cluster).await;
-        }
     }
     cluster.await_newest_level().await;
     wait::until("both followers to read under a lease", WAIT_TIMEOUT, || async {
@@ -132,30 +120,6 @@ async fn upgrade(cluster: &mut Cluster, load: &Load, old_level: u32) {
     })
     .await;
     load.await_progress().await;
-}
-
-/// The last region still runs the old release. It must not take a request for a member as one for its region.
-async fn check_members_need_the_upgrade(cluster: &mut Cluster) {
-    let old = Operator(cluster.regions[2].endpoint());
-    old.try_run("cordon paris --member paris").await.expect_err("the old release knows no members");
-    let status = old.json("status").await.expect("the new CLI reads the old status").remove(0);
-    assert_eq!(status["regions"][0]["cordoned"], false);
-
-    cluster.restart(3);
-    let new = &cluster.regions[3];
-    wait::until("the admin API", WAIT_TIMEOUT, || new.status()).await;
-    // A new region with a named member shows whether a node drops the name.
-    for member in [SIBLINGS[0], Member::new("oslo", "oslo-1")] {
-        for contact in [&cluster.regions[0], &cluster.regions[2]] {
-            let token = contact.admin().await.expect("the node runs").create_join_token(member.region).await;
-            let mut admin = new.admin().await.expect("the node runs");
-            let joined = admin.join_as(&contact.peer.to_string(), member, None, &token.expect("a token")).await;
-            println!("{} through {}: {}", member.name, contact.name, joined.expect_err("an old node still runs"));
-        }
-    }
-    let regions = cluster.cluster_status().await.expect("a status").regions;
-    assert_eq!(regions.iter().flat_map(|region| &region.members).count(), 3, "{regions:?}");
-    cluster.kill(3);
 }
 
 async fn add_siblings(cluster: &mut Cluster, load: &Load) {
@@ -169,20 +133,12 @@ async fn add_siblings(cluster: &mut Cluster, load: &Load) {
     }
 }
 
-async fn run_old_cli(programs: &Path, cluster: &Cluster, arguments: &[&str]) -> Output {
+/// The old CLI sees a region with three nodes.
+async fn check_old_cli(programs: &Path, cluster: &Cluster) {
     let mut cli = Command::new(programs.join("cluster-cli"));
     isolate(cli.as_std_mut()).env("LONGSHORE_HOME", cluster.directory().join("home"));
-    cli.args(arguments).args(["--endpoint", &cluster.regions[1].endpoint()]).stdin(Stdio::null());
-    cli.output().await.expect("the old cluster-cli runs")
-}
-
-/// The old CLI sees a region with three nodes. If it knows no members, it cannot remove that region.
-async fn check_old_cli(programs: &Path, cluster: &Cluster, old_level: u32) {
-    if old_level < MEMBERS_LEVEL {
-        let leave = run_old_cli(programs, cluster, &["leave", "paris", "--yes"]).await;
-        assert_eq!(leave.status.code(), Some(4), "{leave:?}");
-    }
-    let status = run_old_cli(programs, cluster, &["status", "--json"]).await;
+    cli.args(["status", "--json", "--endpoint", &cluster.regions[1].endpoint()]).stdin(Stdio::null());
+    let status = cli.output().await.expect("the old cluster-cli runs");
     let status: Value = serde_json::from_slice(&status.stdout).expect("the old CLI prints the status");
     let regions = status["regions"].as_array().expect("a list");
     let nodes: Vec<_> = regions.iter().filter_map(|region| region["nodes"].as_array()).map(Vec::len).collect();
@@ -192,7 +148,7 @@ async fn check_old_cli(programs: &Path, cluster: &Cluster, old_level: u32) {
 #[tokio::main]
 async fn main() {
     let Some(programs) = std::env::args_os().nth(1) else {
-        eprintln!("usage: rolling-upgrade \"$(.ci/build-release COMMIT)\"");
+        eprintln!("usage: rolling-upgrade \"$(.ci/build-release 853f3a62)\"");
         std::process::exit(64);
     };
     let programs = PathBuf::from(programs);
@@ -201,19 +157,16 @@ async fn main() {
     let layout = NAMES[..3].iter().copied().map(Member::plain).chain(SIBLINGS).collect();
     let options = Options { layout, first_binary, login: true, ..Options::default() };
     let mut cluster = Cluster::start_with_spare(3, SIBLINGS.len(), options).await;
-    let old_level = cluster.cluster_status().await.expect("a status").format_level;
     let regions = (0..3).map(|index| cluster.at(index)).collect();
     let load = Load { regions, ..Load::default() };
     let steps = async {
-        if old_level >= ROLLBACK_LEVEL {
-            upgrade_and_roll_back(&mut cluster, &load, &old_node).await;
-        }
-        upgrade(&mut cluster, &load, old_level).await;
+        upgrade_and_roll_back(&mut cluster, &load, &old_node).await;
+        upgrade(&mut cluster, &load).await;
         add_siblings(&mut cluster, &load).await;
         load.is_over.set(true);
     };
     tokio::join!(steps, join_all((0..3).map(|index| load.run_client(index))));
-    check_old_cli(&programs, &cluster, old_level).await;
+    check_old_cli(&programs, &cluster).await;
 
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     let nodes: Vec<Registry> = (0..cluster.regions.len()).map(|index| cluster.at(index)).collect();

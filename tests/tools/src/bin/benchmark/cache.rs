@@ -50,7 +50,7 @@ pub(crate) async fn measure(options: &Options, tools: &Tools) -> Result<(), Stri
         Registry::at(address).push_image("app", tag, &image).await.map_err(|error| format!("cannot push: {error:?}"))
     };
     let allowed = "--allow-http --allow-network 127.0.0.0/8";
-    operator.try_run(&format!("upstream add near --prefix near --url http://{direct} {allowed}")).await?;
+    operator.try_run(&format!("upstream create near --prefix near --url http://{direct} {allowed}")).await?;
     let mut times = Vec::new();
     for sample in 0..samples {
         push(&direct, &format!("v{sample}")).await?;

@@ -37,7 +37,7 @@ pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     let key_file = cluster.directory().join("release.pub");
     std::fs::write(&key_file, key.public_pem()).map_err(|error| format!("cannot write the key: {error}"))?;
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.try_run(&format!("signer add release --key {}", key_file.display())).await?;
+    operator.try_run(&format!("signer create release --key-file {}", key_file.display())).await?;
     operator.try_run(&format!("gate set gated --tags {TAG} --signed-by release --pulls")).await?;
     let rows = [tag_puts(options, &cluster, &key).await?, tag_gets(options, &cluster).await?];
     print_rows("Gates", &rows);

@@ -44,7 +44,7 @@ pub(crate) async fn run(options: &Options, target: &Target, arguments: &str) -> 
     cli.arg(format!("--time-limit={}ms", options.scaled(TIME_LIMIT).as_millis()));
     cli.args(target.pids.iter().map(|pid| format!("--server-pid={pid}")));
     if let Some(certificate) = &target.certificate {
-        cli.arg("--ca").arg(certificate);
+        cli.arg("--ca-file").arg(certificate);
     }
     let (stdout, _) = tools::run(&mut cli, COMMAND_TIMEOUT).await?;
     let parse = |line| serde_json::from_str(line).map_err(|error| format!("cannot parse the result {line}: {error}"));
@@ -53,6 +53,6 @@ pub(crate) async fn run(options: &Options, target: &Target, arguments: &str) -> 
 
 /// The settings of a new installation, where the test harness has others that affect speed.
 pub(crate) fn default_cluster() -> tests::cluster::Options {
-    let settings = vec![("storage.prefixes_ms_max", "2000".to_owned())];
+    let settings = vec![("storage.prefixes_max", tests::config::quoted("2s"))];
     tests::cluster::Options { profile: "auto", settings, ..Default::default() }
 }

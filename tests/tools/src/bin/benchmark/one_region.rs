@@ -66,9 +66,8 @@ impl Contender<'_> {
 /// Longshore, and every other server that is available, with their names.
 pub(crate) async fn registries(options: &Options) -> Vec<(&'static str, Product)> {
     let baseline = options.baseline.as_ref().map(|directory| {
-        // Older builds have no `auto` profile. One region holds no elections, so the profile does not affect it.
         let first_binary = Some(directory.join("longshore-node"));
-        Product::Longshore(cluster::Options { first_binary, profile: "lan", ..default_cluster() })
+        Product::Longshore(cluster::Options { first_binary, ..default_cluster() })
     });
     let distribution = announce("Distribution", tools::DISTRIBUTION.install(options).await);
     let zot = announce("zot", tools::find("zot").await);

@@ -1,4 +1,4 @@
-//! The soak test: a long run of load and faults that starts on an earlier release. See `docs/internals/testing.md`.
+//! The soak test: a long run of load and faults that starts on the previous release. See `docs/internals/testing.md`.
 //!
 //! ```text
 //! plan               the layout, the policies and the timing
@@ -39,7 +39,7 @@ use crate::plan::Plan;
 use crate::schedule::History;
 use crate::testbed::Testbed;
 
-const PREVIOUS_RELEASE: &str = "8f3784d4";
+const PREVIOUS_RELEASE: &str = "853f3a62";
 
 /// Runs five nodes on loopback under load and faults, upgrades them, and checks that no image is lost and that their
 /// use of resources levels off. Needs MinIO.
@@ -60,7 +60,7 @@ struct Arguments {
     /// A directory with longshore-node and cluster-cli of this version. Default: build them with `cargo dist`
     #[arg(long, value_name = "DIR", value_parser = programs)]
     programs: Option<PathBuf>,
-    /// A directory with the programs to start on. Default: build them with `.ci/build-release 8f3784d4 release`
+    /// A directory with the programs to start on. Default: build them with `.ci/build-release 853f3a62 release`
     #[arg(long, value_name = "DIR", value_parser = programs)]
     previous: Option<PathBuf>,
     /// The directory for the report and the nodes' logs. Default: target/soak

@@ -134,10 +134,10 @@ impl Testbed {
         let upstream = &self.load.upstream;
         let target = &self.mirror_target;
         let features = [
-            format!("webhook allow --plain --network 127.0.0.1 --port {}", self.receiver.port),
-            format!("webhook add all {}/events", self.receiver.url),
-            format!("upstream add hub --url {} {CACHE_FLAGS} {}", upstream.url(), upstream.allow_flags()),
-            format!("mirror push {MIRRORED} {} --deletes {}", target.url(), target.allow_flags()),
+            format!("webhook allow --http --network 127.0.0.1 --port {}", self.receiver.port),
+            format!("webhook create all {}/events", self.receiver.url),
+            format!("upstream create hub --url {} {CACHE_FLAGS} {}", upstream.url(), upstream.allow_flags()),
+            format!("mirror create {MIRRORED} {} --prune {}", target.url(), target.allow_flags()),
         ];
         for command in plan::limit_commands().into_iter().chain(features) {
             let mut cli = Command::new(self.previous.join("cluster-cli"));
