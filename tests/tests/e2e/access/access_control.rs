@@ -400,12 +400,12 @@ async fn check_audit_log(cluster: &Cluster, image: &Image, ada: &str) {
         let output = cli(cluster, &[&["audit", "--json"], arguments].concat());
         output.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     };
-    let pushed = lines(&["--actor", "ada", "--action", "manifest", "--target", "team/app", "--last", "1"]);
+    let pushed = lines(&["--actor", "ada", "--action", "manifest", "--target", "team/app", "--limit", "1"]);
     let record = pushed.first().expect("the push has an audit record");
     let output = ["actor", "action", "region", "address", "request"].map(|field| record[field].as_str().unwrap_or(""));
     assert_eq!(output, ["user:ada", "manifest.push", cluster.regions[1].name, "127.0.0.1", "asked-by-ada"]);
     assert_eq!(record["details"], serde_json::json!([["tags", "audited"]]));
-    let granted = lines(&["--action", "grant", "--last", "1000"]);
+    let granted = lines(&["--action", "grant", "--limit", "1000"]);
     assert!(granted.len() >= 4 && granted[0]["details"][0] == serde_json::json!(["to", "@dev"]), "{granted:?}");
     wait::until("failed logins to be audited", WAIT_TIMEOUT, || async {
         let failed = lines(&["--action", "login.failed"]);
@@ -417,24 +417,24 @@ async fn check_audit_log(cluster: &Cluster, image: &Image, ada: &str) {
     let file = cluster.regions[0].data().join("../backup-of-login");
     cli(cluster, &["backup", file.to_str().expect("text")]);
     cli(cluster, &["transfer-leader"]);
-    let audited = lines(&["--last", "2"]);
+    let audited = lines(&["--limit", "2"]);
     let actions: Vec<&str> = audited.iter().filter_map(|record| record["action"].as_str()).collect();
     assert!(actions.contains(&"metadata.backup") && actions.contains(&"leader.transfer"), "{audited:?}");
     assert!(audited.iter().all(|record| record["actor"] != "operator"), "the records must name the actor: {audited:?}");
     // `--verify` checks that a previously saved hash is still part of the chain.
     let saved_hash = record["link"].as_str().expect("a link");
-    let verification = cli(cluster, &["audit", "--verify", "--noted", saved_hash]);
+    let verification = cli(cluster, &["audit", "--verify", "--checkpoint", saved_hash]);
     assert!(verification.contains("no records are missing"), "{verification}");
-    let other = run(cluster, &["audit", "--verify", "--noted", &saved_hash.replace(char::is_numeric, "0")], "");
+    let other = run(cluster, &["audit", "--verify", "--checkpoint", &saved_hash.replace(char::is_numeric, "0")], "");
     assert_eq!(other.status.code(), Some(1), "an unknown hash must fail verification");
 }
 
 fn check_cli_exit_codes(cluster: &Cluster) {
     for (arguments, expected) in [
-        (&["can-i", "push", "team/app", "--as", "ada"][..], 0),
-        (&["can-i", "delete", "team/app", "--as", "ada"], 1),
-        (&["can-i", "pull", "public/app"], 0),
-        (&["can-i", "pull", "hidden/app"], 1),
+        (&["access", "explain", "ada", "team/app", "push"][..], 0),
+        (&["access", "explain", "ada", "team/app", "delete"], 1),
+        (&["access", "explain", "*", "public/app", "pull"], 0),
+        (&["access", "explain", "*", "hidden/app", "pull"], 1),
         (&["whoami"], 0),
     ] {
         assert_eq!(run(cluster, arguments, "").status.code(), Some(expected), "{arguments:?}");
@@ -449,9 +449,9 @@ async fn grants_are_enforced_in_every_region() {
     for repository in ["team/app", "public/app", "hidden/app"] {
         cluster.at(0).push_image(repository, "v1", &image).await.expect("authentication is not required yet");
     }
-    cli(&cluster, &["user", "add", "ada", "--group", "dev", "--password-stdin"]);
-    cli(&cluster, &["user", "add", "ben", "--group", "dev", "--password-stdin"]);
-    cli(&cluster, &["user", "add", "eve", "--password-stdin"]);
+    cli(&cluster, &["user", "create", "ada", "--group", "dev", "--password-stdin"]);
+    cli(&cluster, &["user", "create", "ben", "--group", "dev", "--password-stdin"]);
+    cli(&cluster, &["user", "create", "eve", "--password-stdin"]);
     let owner = cli(&cluster, &["robot", "create", "owner", "--ttl", "1h"]);
     let releases = cli(&cluster, &["robot", "create", "releases"]);
     cli(&cluster, &["grant", "@dev", "push", "team"]);
@@ -461,14 +461,14 @@ async fn grants_are_enforced_in_every_region() {
     cli(&cluster, &["grant", "releases", "push", "team/app", "--tags", "v*"]);
     cli(&cluster, &["grant", "*", "pull", "public"]);
     cli(&cluster, &["access", "require-login"]);
-    let again = run(&cluster, &["user", "add", "ada", "--password-stdin"], PASSWORD);
+    let again = run(&cluster, &["user", "create", "ada", "--password-stdin"], PASSWORD);
     assert_eq!(
         again.status.code(),
         Some(4),
         "a duplicate user must be rejected: {}",
         String::from_utf8_lossy(&again.stderr)
     );
-    let short = run(&cluster, &["user", "add", "bob", "--password-stdin"], "secret\n");
+    let short = run(&cluster, &["user", "create", "bob", "--password-stdin"], "secret\n");
     assert_eq!(short.status.code(), Some(2), "{}", String::from_utf8_lossy(&short.stderr));
     wait::until("the other region to require authentication", WAIT_TIMEOUT, || async {
         let status = cluster.at(1).send(get("/v2/")).await.expect("a response").status;
@@ -524,12 +524,12 @@ async fn grants_are_enforced_in_every_region() {
 }
 
 /// A region without quorum cannot learn of revocations, so it uses its cached permissions only for
-/// `http.stale_rights_ms_max`.
+/// `http.stale_permissions_max`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn cached_permissions_expire_without_quorum() {
     let settings =
-        vec![("http.stale_rights_ms_max", "\"3s\"".to_owned()), ("reads.failover_wait_ms_max", "\"1s\"".to_owned())];
+        vec![("http.stale_permissions_max", "\"3s\"".to_owned()), ("reads.failover_wait_max", "\"1s\"".to_owned())];
     let mut cluster = Cluster::start(2, Options { login: true, settings, ..Options::default() }).await;
     let image = Image::new(scale::seed("stale rights"), &[10_000]);
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("pushed");

@@ -144,7 +144,7 @@ async fn users_manage_robots_and_admins_manage_grants() {
 
 async fn add_users_and_require_login(cluster: &Cluster) {
     for name in ["ada", "bob"] {
-        cli(cluster, &["user", "add", name, "--password-stdin"]);
+        cli(cluster, &["user", "create", name, "--password-stdin"]);
     }
     cli(cluster, &["grant", "ada", "admin", "team"]);
     cli(cluster, &["grant", "bob", "push", "other"]);

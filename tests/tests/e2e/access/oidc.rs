@@ -27,7 +27,7 @@ fn cli(cluster: &Cluster, arguments: &[&str]) -> String {
 async fn ci_job_logs_in_only_with_matching_id_token() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, certificate) = Issuer::start(folder.path()).await;
-    let settings = vec![("http.issuer_authorities", format!("{:?}", certificate.display().to_string()))];
+    let settings = vec![("http.issuer_ca_file", format!("{:?}", certificate.display().to_string()))];
     let cluster = Cluster::start(2, Options { settings, ..Options::default() }).await;
     let create = |name: &str, extra: &[&str]| {
         let claims = ["--claim", "repository=example/app", "--claim", "ref=refs/heads/main"];
@@ -103,7 +103,7 @@ async fn ci_job_logs_in_only_with_matching_id_token() {
 async fn operator_logs_in_through_an_identity_provider() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, certificate) = Issuer::start(folder.path()).await;
-    let settings = vec![("http.issuer_authorities", format!("{:?}", certificate.display().to_string()))];
+    let settings = vec![("http.issuer_ca_file", format!("{:?}", certificate.display().to_string()))];
     let cluster = Cluster::start(2, Options { settings, ..Options::default() }).await;
     let [here, there] = [0, 1].map(|region: usize| cluster.regions[region].peer.to_string());
     // Runs the CLI with a fresh home directory, as on Ada's own machine.
@@ -122,7 +122,7 @@ async fn operator_logs_in_through_an_identity_provider() {
     };
     let bind_role = |role: &str| {
         let login = ["--issuer", &issuer.url, "--client-id", "longshore", "--claim", "email=ada@example.com"];
-        cli(&cluster, &[&["operator", "appoint", "ada", "--role", role], &login[..]].concat()).trim().to_owned()
+        cli(&cluster, &[&["operator", "bind", "ada", "--role", role], &login[..]].concat()).trim().to_owned()
     };
     let login_token = bind_role("operate");
     issuer.approve_as(Some(json!({ "email": "eve@example.com" })));
@@ -193,7 +193,7 @@ fn field(response: &HttpResponse, name: &str) -> Option<String> {
 async fn refresh_token_replaces_the_id_token_until_the_robot_is_removed() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, certificate) = Issuer::start(folder.path()).await;
-    let settings = vec![("http.issuer_authorities", format!("{:?}", certificate.display().to_string()))];
+    let settings = vec![("http.issuer_ca_file", format!("{:?}", certificate.display().to_string()))];
     let cluster = Cluster::start(2, Options { settings, ..Options::default() }).await;
     create_robot(&cluster, "ci", &issuer);
     cli(&cluster, &["grant", "ci", "push", "team"]);
@@ -249,7 +249,7 @@ async fn issuer_ca_file_extends_system_trust_store() {
     for file in [&ca_file, &system] {
         std::fs::write(file, format!("\u{feff}{}", std::fs::read_to_string(file).expect("read"))).expect("written");
     }
-    let settings = vec![("http.issuer_authorities", format!("{:?}", ca_file.display().to_string()))];
+    let settings = vec![("http.issuer_ca_file", format!("{:?}", ca_file.display().to_string()))];
     let mut cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
     cluster.kill(0);
     cluster.regions[0].start_with(&[("SSL_CERT_FILE", &system.display().to_string())]);

@@ -118,7 +118,7 @@ async fn most_specific_rule_applies_to_a_token_that_was_issued_earlier() {
         fixture.cli.run(&format!("limit {command}")).await;
         assert_eq!(limiting_subject(&client).await.as_deref(), expected, "{command}");
     }
-    assert_eq!(fixture.cli.json("limit list --for ci").await.expect("a rule")[0]["subject"], "@fast");
+    assert_eq!(fixture.cli.json("limit list --account ci").await.expect("a rule")[0]["subject"], "@fast");
     assert_eq!(limiting_subject(&fixture.anonymous().0).await.as_deref(), Some("*"));
     fixture.cluster.finish().await;
 }

@@ -201,7 +201,7 @@ async fn revoke_grpc_caller(
 
 async fn check_operator_removal(cluster: &Cluster, round: usize, latencies: &mut Latencies) {
     let (name, region) = (format!("ada-{round}"), &cluster.regions[round % REGIONS]);
-    let enrollment_token = operator(cluster, round).run(&format!("operator create {name}")).await;
+    let enrollment_token = operator(cluster, round).run(&format!("operator invite {name}")).await;
     let home = cluster.directory().join(&name);
     let login = ["login", &region.peer.to_string(), enrollment_token.trim()];
     let output = binaries::cli().env("LONGSHORE_HOME", &home).args(login).output().expect("cluster-cli runs");
@@ -239,7 +239,7 @@ async fn check_node_removal(cluster: &mut Cluster, latencies: &mut Latencies) {
 /// A partitioned region uses its last known permissions, reports that, and applies the revocation after the partition
 /// heals.
 async fn check_revocation_during_partition(cluster: &Cluster, latencies: &mut Latencies) {
-    cli(cluster, &["user", "add", "ben", "--password-stdin"]);
+    cli(cluster, &["user", "create", "ben", "--password-stdin"]);
     cli(cluster, &["grant", "ben", "pull", "team"]);
     let readers = readers(cluster, "far", 0).await;
     let (leader, isolated) = (cluster.leader().await, cluster.follower().await);

@@ -20,7 +20,7 @@ struct Setup {
     issuer: Issuer,
     /// The issuer's name in the cluster.
     name: String,
-    /// The `sso add` command, without the options of one test.
+    /// The `sso create` command, without the options of one test.
     add: String,
 }
 
@@ -47,8 +47,8 @@ impl Setup {
         std::fs::write(&secret, format!("{CLIENT_SECRET}\n")).expect("written");
         let (url, ca, secret) = (&issuer.url, ca.display(), secret.display());
         let add = format!(
-            "sso add corp --issuer {url} --client-id longshore --ca-file {ca} --client-secret-file {secret} \
-             --require-claim groups=staff --map-group cn=eng=dev"
+            "sso create corp --issuer {url} --client-id longshore --ca-file {ca} --client-secret-file {secret} \
+             --claim groups=staff --map-group cn=eng=dev"
         );
         owner(&cluster).run(format!("{add} {options}").trim()).await;
         let setup = Setup { cluster, issuer, name: "corp".to_owned(), add };

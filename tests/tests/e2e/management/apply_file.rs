@@ -70,7 +70,7 @@ async fn check_exits_with_5_until_drift_is_corrected() {
 async fn only_prune_deletes() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     let empty = operator.run("apply --export --json").await;
-    let webhook = format!("webhook add ci {}", receiver.url);
+    let webhook = format!("webhook create ci {}", receiver.url);
     for command in [
         "policy set team --quota 1GB",
         "robot create ci --group build",

@@ -314,7 +314,7 @@ async fn tag_rollback_restores_previous_digest() {
         registry.push_image("team/api", "latest", image).await.expect("the push succeeds");
     }
     let tags = |subcommand: &str, extra: &[&str]| {
-        cli(&[&["tags", subcommand, "team/api", "latest", "--json", "--endpoint", &endpoint], extra].concat())
+        cli(&[&["tags", subcommand, "team/api:latest", "--json", "--endpoint", &endpoint], extra].concat())
     };
     let history = || {
         let output = tags("history", &[]);
@@ -418,7 +418,7 @@ async fn leave_waits_for_sole_replicas_to_be_copied() {
     let seed = scale::seed("leave refused");
     // Throttle replication, so that the other regions cannot fetch the blobs during the test.
     let slow = ("replication.bandwidth", "\"1KiB/s\"".to_owned());
-    let settings = vec![slow, ("shutdown.handover_ms_max", "0".to_owned())];
+    let settings = vec![slow];
     let cluster = Cluster::start(3, Options { durability: "local", settings, ..Options::default() }).await;
     let image = Image::new(seed, &[3_000_000]);
     let owner = cluster.follower().await;

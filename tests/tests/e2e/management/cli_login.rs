@@ -252,7 +252,7 @@ async fn login_follows_docker_and_saves_a_secret_only_until_logout() {
 
 async fn start_with_ci_robot(machine: &Machine) -> (Cluster, Issuer) {
     let (issuer, ca) = Issuer::start(machine.0.path()).await;
-    let settings = vec![("http.issuer_authorities", format!("{:?}", ca.display().to_string()))];
+    let settings = vec![("http.issuer_ca_file", format!("{:?}", ca.display().to_string()))];
     let cluster = Cluster::start(1, Options { login: true, settings, ..Options::default() }).await;
     let create = format!("robot create ci --issuer {} --claim repository=example/app --audience here", issuer.url);
     Operator(cluster.regions[0].endpoint()).run(&create).await;

@@ -109,7 +109,8 @@ async fn view_role_gets_no_buttons() {
     let site = Site::start().await;
     site.fill_trash().await;
     let auditor = site.add_user("auditor").await;
-    for command in ["role set auditor view", "group add build tests", &format!("webhook add ci {}", site.receiver.url)]
+    for command in
+        ["role set auditor view", "group add build tests", &format!("webhook create ci {}", site.receiver.url)]
     {
         site.operator.run(command).await;
     }
@@ -138,7 +139,7 @@ async fn view_role_gets_no_buttons() {
 #[ignore = "runs in CI"]
 async fn listed_delivery_is_sent_again_by_the_action_and_by_its_command() {
     let site = Site::start().await;
-    site.operator.run(&format!("webhook add ci {}/ci --kind tag-moved", site.receiver.url)).await;
+    site.operator.run(&format!("webhook create ci {}/ci --kind tag-moved", site.receiver.url)).await;
     site.push(1, "v1").await;
     let await_deliveries = |count: usize| {
         let admin = &site.admin;

@@ -220,7 +220,7 @@ async fn changes_of_imports_and_caches_name_the_images_that_go() {
     assert!(removal["warnings"].to_string().contains("pulled: imported/app:v1"), "{removal}");
     assert_eq!(preview(&fixture, "import finish x").await["warnings"], removal["warnings"]);
     fixture.cli.run("upstream warm cache/app:v1").await;
-    for command in ["upstream add x --replace --size 1B", "upstream remove x"] {
+    for command in ["upstream create x --replace --size 1B", "upstream remove x"] {
         let preview = preview(&fixture, command).await;
         assert!(preview["warnings"].to_string().contains("cache/app:v1"), "{preview}");
     }
@@ -236,7 +236,7 @@ async fn shorter_period_names_the_images_that_go_sooner() {
     fixture.cli.run("policy set ci --retention pushed=30d").await;
     assert!(push(&fixture, "ci/app", "v1", 1).await);
     for (command, image) in
-        [("policy set ci --retention pushed=", "ci/app:v1"), ("upstream add x --replace --unused ", "cache/app:v1")]
+        [("policy set ci --retention pushed=", "ci/app:v1"), ("upstream create x --replace --unused ", "cache/app:v1")]
     {
         let shorter = preview(&fixture, &format!("{command}1d")).await;
         assert!(shorter["warnings"].to_string().contains(image), "{shorter}");

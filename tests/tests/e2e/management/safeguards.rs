@@ -147,7 +147,7 @@ async fn suspicious_grants_and_names_cause_error_or_warning() {
             .status
             .success()
     };
-    assert!(with_password(["user", "add", "ada"]));
+    assert!(with_password(["user", "create", "ada"]));
     assert!(!cli(&cluster, "robot renew ada").0 && !with_password(["user", "passwd", "ci"]));
     cluster.finish().await;
 }

@@ -31,7 +31,7 @@ impl Fixture {
 
     async fn add_upstream(&self, flags: &str) {
         let (url, allowed) = (self.source.url(), self.source.allow_flags());
-        self.run(format!("upstream add hub --replace --url {url} {allowed} {flags}").trim()).await;
+        self.run(format!("upstream create hub --replace --url {url} {allowed} {flags}").trim()).await;
     }
 
     async fn run(&self, command: &str) -> String {

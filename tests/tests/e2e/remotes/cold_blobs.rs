@@ -45,7 +45,7 @@ impl Fixture {
 
     async fn add_upstream(&self, name: &str, source: &SourceRegistry, flags: &str) {
         let (url, allowed) = (source.url(), source.allow_flags());
-        self.run(&format!("upstream add {name} --prefix {name} --url {url} {allowed} {flags}")).await;
+        self.run(&format!("upstream create {name} --prefix {name} --url {url} {allowed} {flags}")).await;
     }
 
     fn request(&self, method: Method, repository: &str) -> HttpRequest {

@@ -46,13 +46,13 @@ impl Fixture {
         source.push_image("library/nginx", "v1", &remote_image()).await;
         cluster.at(0).push_image("library/nginx", "v1", &local_image()).await.expect("a push");
         let operator = Operator(cluster.regions[0].endpoint());
-        operator.run(&format!("upstream add docker.io --url {} {}", source.url(), source.allow_flags())).await;
+        operator.run(&format!("upstream create docker.io --url {} {}", source.url(), source.allow_flags())).await;
         Fixture { anonymous: Registry::at(cluster.regions[0].http.to_string()), cluster, source, operator }
     }
 
     /// Returns the login of a user who may pull only under `prefix`.
     async fn add_user(&self, name: &str, prefix: &str) -> String {
-        cli(&self.cluster, &["user", "add", name, "--password-stdin"]);
+        cli(&self.cluster, &["user", "create", name, "--password-stdin"]);
         self.operator.run(&format!("grant {name} pull {prefix}")).await;
         basic(name, PASSWORD)
     }
@@ -259,7 +259,7 @@ async fn override_path_reaches_a_cache_with_its_own_prefix() {
     source.push_image("hub/nginx", "v1", &local_image()).await;
     fixture.operator.run("upstream remove docker.io").await;
     let connection = format!("--url {} {}", source.url(), source.allow_flags());
-    fixture.operator.run(&format!("upstream add docker.io --prefix hub {connection}")).await;
+    fixture.operator.run(&format!("upstream create docker.io --prefix hub {connection}")).await;
     for (name, image) in [
         ("hub/library/nginx", remote_image()),
         ("library/nginx", remote_image()),

@@ -17,9 +17,9 @@ async fn reverted_node_runs_no_mirror_and_no_webhook() {
     let cli = Operator(cluster.regions[0].endpoint());
     let target = SourceRegistry::in_memory().await;
     let receiver = Receiver::plain([127, 0, 0, 1].into()).await;
-    cli.run(&format!("mirror push team {} {}", target.url(), target.allow_flags())).await;
-    cli.run(&format!("webhook allow --plain --network 127.0.0.1 --port {}", receiver.port)).await;
-    cli.run(&format!("webhook add deploy {}/", receiver.url)).await;
+    cli.run(&format!("mirror create team {} {}", target.url(), target.allow_flags())).await;
+    cli.run(&format!("webhook allow --http --network 127.0.0.1 --port {}", receiver.port)).await;
+    cli.run(&format!("webhook create deploy {}/", receiver.url)).await;
     // Both fail, so the snapshot has work for them.
     target.inject(Match::any(), Fault::Status(503));
     receiver.set_behaviour(|_| Reaction::Respond(503));

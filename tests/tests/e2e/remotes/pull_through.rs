@@ -47,7 +47,7 @@ impl Fixture {
         let (url, allowed) = (self.source.url(), self.source.allow_flags());
         // A busy test machine must not look like a slow upstream.
         let timeout = if flags.contains("--timeout") { "" } else { " --timeout 10s" };
-        self.run(&format!("upstream add hub --replace --url {url} {allowed}{timeout} {flags}")).await;
+        self.run(&format!("upstream create hub --replace --url {url} {allowed}{timeout} {flags}")).await;
         self.source.clear_log();
     }
 

@@ -45,7 +45,7 @@ impl Setup {
 
     /// `suffix` follows the URL: a path, or flags.
     async fn add_mirror(&self, suffix: &str) {
-        self.operator().run(&format!("mirror push team {}{suffix} {LOOPBACK}", self.target.url())).await;
+        self.operator().run(&format!("mirror create team {}{suffix} {LOOPBACK}", self.target.url())).await;
     }
 
     async fn push(&self, repository: &str, tag: &str, seed: u64) -> Image {
@@ -128,7 +128,7 @@ async fn converges_after_event_gap() {
         setup.push(repository, tag, 1).await;
     }
     setup.target.push_image("team/app", "theirs", &Image::new(9, &[100])).await;
-    setup.add_mirror(" --deletes").await;
+    setup.add_mirror(" --prune").await;
     setup.settle().await;
     setup.operator().run("mirror pause team").await;
     setup.operator().run("events --keep-events 1").await;
@@ -157,7 +157,7 @@ async fn deletions_are_opt_in_and_spare_other_tags() {
     setup.delete("a").await;
     setup.settle().await;
     assert_eq!(setup.target.tags("team/app").await, ["a", "b"]);
-    setup.add_mirror(" --deletes --replace").await;
+    setup.add_mirror(" --prune --replace").await;
     setup.settle().await;
     assert_eq!(setup.target.tags("team/app").await, ["b"]);
     setup.cluster.finish().await;
@@ -168,7 +168,7 @@ async fn deletions_are_opt_in_and_spare_other_tags() {
 async fn referrers_tag_follows_pushes_and_deletions() {
     let setup = Setup::start(1).await;
     setup.target.set_referrers_api(false);
-    setup.add_mirror(" --deletes").await;
+    setup.add_mirror(" --prune").await;
     let subject = setup.push("team/app", "v1", 1).await.manifest;
     let [first, second] = [2, 3].map(|seed| referrer(&subject, seed));
     for image in [&first, &second] {
@@ -263,7 +263,7 @@ async fn imported_tag_does_not_overwrite_a_later_push_to_the_source() {
     let setup = Setup::cut_over().await;
     let (late, local) = (Image::new(2, &[100]), setup.push("team/app", "local", 3).await);
     setup.target.push_image("team/app", "latest", &late).await;
-    setup.add_mirror(" --deletes").await;
+    setup.add_mirror(" --prune").await;
     setup.settle().await;
     setup.assert_pullable("team/app", "latest", &late).await;
     setup.assert_pullable("team/app", "local", &local).await;
@@ -318,7 +318,7 @@ async fn imported_image_is_sent_anywhere_except_back_to_its_source() {
 async fn deletion_spares_what_the_target_had_or_still_uses() {
     let setup = Setup::start(1).await;
     setup.target.push_image("team/app", "had", &Image::new(1, &[2_000])).await;
-    setup.add_mirror(" --deletes").await;
+    setup.add_mirror(" --prune").await;
     let had = setup.push("team/app", "had", 1).await;
     let tagged = setup.push("team/app", "tagged", 2).await;
     let child = setup.push("team/app", "child", 3).await;
@@ -338,7 +338,7 @@ async fn deletion_spares_what_the_target_had_or_still_uses() {
     let image = setup.push("team/app", "v1", 5).await;
     setup.settle().await;
     setup.target.push_image("other/app", "v1", &image).await;
-    setup.add_mirror("/other --deletes --replace").await;
+    setup.add_mirror("/other --prune --replace").await;
     setup.delete(&image.manifest.digest).await;
     setup.settle().await;
     setup.assert_pullable("other/app", "v1", &image).await;
@@ -352,8 +352,8 @@ async fn removing_a_cache_deletes_nothing_at_its_upstream() {
     let image = Image::new(1, &[100]);
     let url = setup.target.url();
     setup.target.push_image("vendor/base", "v1", &image).await;
-    setup.operator().run(&format!("upstream add vendor --url {url}/vendor {LOOPBACK}")).await;
-    setup.operator().run(&format!("mirror push / {url} --name team --deletes {LOOPBACK}")).await;
+    setup.operator().run(&format!("upstream create vendor --url {url}/vendor {LOOPBACK}")).await;
+    setup.operator().run(&format!("mirror create / {url} --name team --prune {LOOPBACK}")).await;
     setup.cluster.at(0).pull_image("vendor/base", "v1", &image).await.expect("the cache fetches it");
     setup.operator().run("upstream remove vendor").await;
     wait::until("the purge", WAIT_TIMEOUT, || async {
@@ -371,7 +371,7 @@ async fn trash_restore_leaves_the_target_as_it_was() {
     let setup = Setup::start(1).await;
     setup.target.set_referrers_api(false);
     setup.operator().run("policy set team --trash 7d").await;
-    setup.add_mirror(" --deletes").await;
+    setup.add_mirror(" --prune").await;
     let image = setup.push("team/app", "v1", 1).await;
     let signatures = [2, 3, 4].map(|seed| referrer(&image.manifest, seed));
     for signature in &signatures {

@@ -17,7 +17,7 @@ async fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
 }
 
 async fn add(cluster: &Cluster, source: &SourceRegistry, flags: &str) -> Result<String, String> {
-    run(cluster, &format!("upstream add hub --url {} {} {flags}", source.url(), source.allow_flags())).await
+    run(cluster, &format!("upstream create hub --url {} {} {flags}", source.url(), source.allow_flags())).await
 }
 
 /// The source accepts only the password `s3cret`.
@@ -69,12 +69,13 @@ async fn redirect_target_receives_no_credentials() {
 #[ignore = "runs in CI"]
 async fn unusable_upstream_is_refused_with_advice() {
     let (cluster, source) = start().await;
-    let error = run(&cluster, &format!("upstream add hub --url {}", source.url())).await.unwrap_err();
+    let error = run(&cluster, &format!("upstream create hub --url {}", source.url())).await.unwrap_err();
     assert!(error.contains("--allow-http --allow-network 127.0.0.1") && source.count(Match::any()) == 0, "{error}");
     let error = add_with_password(&cluster, &source, "outdated").await.unwrap_err();
     assert!(error.contains("check the user name") && !error.contains("outdated"), "{error}");
-    run(&cluster, "webhook allow --plain --network 127.0.0.0/8").await.unwrap();
-    let error = run(&cluster, &format!("upstream add hub --url http://{}", cluster.regions[0].http)).await.unwrap_err();
+    run(&cluster, "webhook allow --http --network 127.0.0.0/8").await.unwrap();
+    let error =
+        run(&cluster, &format!("upstream create hub --url http://{}", cluster.regions[0].http)).await.unwrap_err();
     assert!(error.contains("leads back to this cluster"), "{error}");
     cluster.finish().await;
 }

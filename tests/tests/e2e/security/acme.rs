@@ -229,10 +229,10 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
                 file.display().to_string()
             });
     operator
-        .try_run(&format!("cert set --chain {chain} --key {other}"))
+        .try_run(&format!("cert set --chain-file {chain} --key-file {other}"))
         .await
         .expect_err("the key does not match the certificate");
-    operator.run(&format!("cert set --chain {chain} --key {key}")).await;
+    operator.run(&format!("cert set --chain-file {chain} --key-file {key}")).await;
     await_new_certificate(&cluster, "localhost", &uploaded.certificate, &mut seen).await;
     let log = std::fs::read(cluster.regions[1].files("raft.redb").remove(0)).expect("read");
     assert!(
@@ -256,7 +256,7 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
     operator.run("cert renew").await;
     await_new_certificate(&cluster, "tokyo.images.longshore.test", &pebble.root, &mut seen).await;
     server_certificate(cluster.regions[1].http, NAME, &pebble.root).await.expect("the former name is still covered");
-    let (_, warning) = operator.exit_code_and_errors(&format!("cert set --chain {chain} --key {key}")).await;
+    let (_, warning) = operator.exit_code_and_errors(&format!("cert set --chain-file {chain} --key-file {key}")).await;
     assert!(warning.contains("does not cover images.longshore.test"), "{warning}");
     cluster.finish().await;
 }

@@ -51,7 +51,7 @@ fn create_owner(cluster: &Cluster) -> String {
 
 /// Creates a user who may push under `team` and returns her `Authorization` value.
 fn create_ada(cluster: &Cluster) -> String {
-    cli(cluster, &["user", "add", "ada", "--group", "dev", "--password-stdin"]);
+    cli(cluster, &["user", "create", "ada", "--group", "dev", "--password-stdin"]);
     cli(cluster, &["grant", "@dev", "push", "team"]);
     basic("ada", PASSWORD)
 }
@@ -296,7 +296,7 @@ async fn secrets_do_not_leak_into_logs_or_output() {
         let response = cluster.at(0).with_authorization(login).send(request).await.expect("a response");
         outputs.extend((!response.status.is_success()).then(|| response.text()));
     }
-    for command in ["audit --last 1000", "status --json", "access show --json", "token list --json"] {
+    for command in ["audit --limit 1000", "status --json", "access show --json", "token list --json"] {
         outputs.push(cli(&cluster, &command.split(' ').collect::<Vec<_>>()));
     }
     let audit_log = cli(&cluster, &["audit", "--actor", "local", "--action", "invitation"]);
@@ -349,7 +349,7 @@ async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
     const MIB: u64 = 1024 * 1024;
     let (cluster, _) = start_with_defaults(&[]).await;
     let (process, robot, ada) = (cluster.regions[0].process(), create_owner(&cluster), create_ada(&cluster));
-    cli(&cluster, &["user", "add", "ben", "--password-stdin"]);
+    cli(&cluster, &["user", "create", "ben", "--password-stdin"]);
     let idle = process.resident();
     let statuses = join_all((0..64).map(|_| status(&cluster, &ada, get("/token")))).await;
     assert_eq!(statuses, [200; 64], "concurrent first logins of one user, as in a multi-layer pull");

@@ -29,7 +29,7 @@ async fn cli_escapes_control_characters_in_text_json_and_errors() {
     let cluster = Cluster::start(1, Options::default()).await;
     let operator = Operator(cluster.regions[0].endpoint());
     operator.run("dns set registry.example.com").await;
-    operator.run(&format!("dns text note {TEXT}")).await;
+    operator.run(&format!("dns txt note {TEXT}")).await;
     assert_escaped(&operator.run("dns show").await);
     assert_escaped(&operator.run("dns show --json").await);
     assert_eq!(operator.json("dns show").await.expect("JSON")[0]["texts"][0]["texts"][0], TEXT);
@@ -62,7 +62,7 @@ async fn password_is_the_first_line_without_a_byte_order_mark() {
     let (region, file) = (&cluster.regions[0], cluster.directory().join("password"));
     fs::write(&file, "\u{feff}a-long-password\r\nfor the registry\r\n").expect("the directory is writable");
     let mut cli = binaries::cli();
-    cli.args(["user", "add", "ada", "--password-stdin", "--endpoint", &region.endpoint()]);
+    cli.args(["user", "create", "ada", "--password-stdin", "--endpoint", &region.endpoint()]);
     assert!(cli.stdin(fs::File::open(file).expect("the file")).output().expect("cluster-cli runs").status.success());
     let response =
         Client::new(format!("ada:a-long-password@{}", region.http)).send(HttpRequest::new(Method::GET, "/v2/")).await;
@@ -84,7 +84,7 @@ async fn password_ignores_blank_lines_and_warns_about_spaces() {
     ] {
         fs::write(&file, content).unwrap();
         let mut cli = binaries::cli();
-        cli.args(["user", "add", name, "--password-stdin", "--endpoint", &region.endpoint()]);
+        cli.args(["user", "create", name, "--password-stdin", "--endpoint", &region.endpoint()]);
         let output = cli.stdin(fs::File::open(&file).unwrap()).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stderr).contains("whitespace"), has_space, "{output:?}");
         let space = if has_space { " " } else { "" };
@@ -146,11 +146,11 @@ async fn empty_ca_file_is_reported() {
     fs::write(&settings, format!("[[upstream]]\nname = 'hub'\nurl = '{url}'\nca_file = 'empty.crt'")).unwrap();
     let flag = format!("--ca-file {}", file.display());
     for command in [
-        format!("upstream add hub --url {url} {flag}"),
+        format!("upstream create hub --url {url} {flag}"),
         format!("import start old --from {url} {flag}"),
-        format!("mirror push team {url} {flag}"),
-        format!("webhook add ci {url} {flag}"),
-        format!("sso add corp --issuer {url} --client-id longshore --require-claim groups=staff {flag}"),
+        format!("mirror create team {url} {flag}"),
+        format!("webhook create ci {url} {flag}"),
+        format!("sso create corp --issuer {url} --client-id longshore --claim groups=staff {flag}"),
         format!("apply -f {}", settings.display()),
     ] {
         let error = operator.try_run(&command).await.unwrap_err();

@@ -17,12 +17,12 @@ fn usual_groups(others: usize) -> Vec<String> {
 }
 
 impl Setup {
-    /// Adds a new issuer, which later logins go through. Returns the warnings of `sso add`.
+    /// Adds a new issuer, which later logins go through. Returns the warnings of `sso create`.
     async fn switch_to(&mut self, profile: &'static Profile, flags: &str) -> String {
         let (issuer, ca) = Issuer::start_as(self.cluster.directory(), profile).await;
         self.name = format!("{}x", self.name);
         let command = format!(
-            "sso add {} --issuer {} --client-id longshore --ca-file {} --client-secret-file {} {flags}",
+            "sso create {} --issuer {} --client-id longshore --ca-file {} --client-secret-file {} {flags}",
             self.name,
             issuer.url,
             ca.display(),
@@ -118,7 +118,7 @@ async fn wrong_settings_for_a_provider_are_explained() {
 #[ignore = "runs in CI"]
 async fn groups_overage_refuses_the_login_and_revokes_nothing() {
     let mut setup = Setup::new(1, "").await;
-    for admission in ["--require-claim groups=staff", "--allow-anyone"] {
+    for admission in ["--claim groups=staff", "--allow-anyone"] {
         // With such a scope, a renewal also has to repeat it.
         let flags = format!("{admission} --map-group engineering=dev --scope api://longshore/registry");
         setup.switch_to(&ENTRA_ID, &flags).await;

@@ -119,7 +119,7 @@ async fn team_ci_identity_needs_an_approved_issuer() {
     assert!(warns(&withdrawal, "payments/ci"), "{withdrawal}");
     job.call(401, "GET /whoami", Null).await;
     assert_eq!(lead.get("/robots/payments%2Fci").await["issuer_withdrawn"], true);
-    let (code, errors) = fixture.cli.exit_code_and_errors("can-i push payments/api --as payments/ci").await;
+    let (code, errors) = fixture.cli.exit_code_and_errors("access explain payments/ci payments/api push").await;
     assert!(code == Some(1) && errors.contains("identity provider not approved"), "{errors}");
 }
 

@@ -67,7 +67,7 @@ async fn webhook_cannot_reach_outside(fixture: &Fixture, lead: &Api) {
     assert!(!forbidden.to_string().contains("cluster-cli"), "{forbidden}");
 
     fixture.operator.create("/webhooks/payments%2Fscanner", json!({ "url": url, "prefix": "payments" })).await;
-    fixture.cli.run(&format!("webhook add payments/archive {url} --prefix payments")).await;
+    fixture.cli.run(&format!("webhook create payments/archive {url} --prefix payments")).await;
     assert!(fixture.cli.run("apply --export").await.contains("payments/archive"));
     lead.call(404, "GET /webhooks/payments%2Fscanner", Null).await;
     lead.call(403, "POST /webhooks/payments%2Fscanner/test", Null).await;
@@ -127,7 +127,7 @@ async fn team_runs_its_own_webhooks() {
     let entered = format!("name=gift&url={}/gift", fixture.receiver.url);
     let preview = console.preview("admin/webhook/new?namespace=payments", &entered).await;
     assert!(console.confirm(&preview, "").await.contains("Signing secret"));
-    fixture.cli.run("webhook add payments/gift --prefix payments/api --replace").await;
+    fixture.cli.run("webhook create payments/gift --prefix payments/api --replace").await;
     assert_eq!(lead.get("/webhooks/payments%2Fgift").await["namespace"], "payments");
     fixture.cluster.finish().await;
 }
@@ -211,7 +211,7 @@ async fn robot_named_like_an_operator_is_another_actor() {
     let fixture = Fixture::start(1).await;
     push(&fixture.operator, "app", "v1", 1).await;
     push(&fixture.operator, "app", "v1", 2).await;
-    fixture.cli.run("tags rollback app v1").await;
+    fixture.cli.run("tags rollback app:v1").await;
     let moves = async || fixture.cli.json("events --kind tag-moved").await.expect("events");
     let name = moves().await[2]["actor"].as_str().unwrap().to_owned();
     let robot = fixture.add_robot(&name).await;
@@ -221,7 +221,7 @@ async fn robot_named_like_an_operator_is_another_actor() {
     let events = moves().await;
     assert_eq!(events[2]["actor"], events[3]["actor"]);
     assert_eq!([&events[2]["actor_type"], &events[3]["actor_type"]], ["operator", "robot"]);
-    for command in ["events", "tags history app v1"] {
+    for command in ["events", "tags history app:v1"] {
         let output = fixture.cli.run(command).await;
         assert!(
             output.contains(&format!("{name} (operator)")) && output.contains(&format!("{name} (robot)")),

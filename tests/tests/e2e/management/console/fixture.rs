@@ -49,7 +49,7 @@ impl Site {
     /// Creates a user and logs in.
     pub(super) async fn user(&self, name: &str) -> Visitor {
         let mut cli = tokio::process::Command::from(binaries::cli());
-        cli.args(["user", "add", name, "--password-stdin", "--endpoint", &self.cluster.regions[0].endpoint()]);
+        cli.args(["user", "create", name, "--password-stdin", "--endpoint", &self.cluster.regions[0].endpoint()]);
         let mut cli =
             cli.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("cluster-cli starts");
         cli.stdin.take().expect("stdin is piped").write_all(PASSWORD.as_bytes()).await.expect("it reads the password");

@@ -145,13 +145,13 @@ async fn add_payments(site: &Site) -> String {
         "group add payments payments-dev",
         "grant payments-dev admin payments",
         "limit set payments-dev --requests 50/s",
-        "scan exception add CVE-2099-0001 payments --ttl 30d --reason planned",
-        "signer add payments --issuer https://ci.test --identity ci@example.com",
+        "scan exception create CVE-2099-0001 payments --ttl 30d --reason planned",
+        "signer create payments --issuer https://ci.test --identity ci@example.com",
         "gate set payments --tags gated-* --signed-by payments",
         "gate set payments --team --tags team-* --signed-by payments",
-        "webhook allow --network 127.0.0.0/8 --port 9 --plain",
+        "webhook allow --network 127.0.0.0/8 --port 9 --http",
         // Nothing happens under this prefix, so nothing is sent.
-        "webhook add payments-ci http://127.0.0.1:9/ --prefix payments/none --kind tag-moved",
+        "webhook create payments-ci http://127.0.0.1:9/ --prefix payments/none --kind tag-moved",
     ] {
         site.cli(command).await;
     }

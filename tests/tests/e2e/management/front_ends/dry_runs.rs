@@ -52,7 +52,7 @@ async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
     let fixture = &site.fixture;
     push(fixture, "staging", "v1", 3).await;
     let tag = fixture.operator.get("/repositories/staging/tags/v1").await;
-    fixture.cli.run("signer add ci --issuer https://ci.test --identity ci@example.com").await;
+    fixture.cli.run("signer create ci --issuer https://ci.test --identity ci@example.com").await;
     fixture.operator.create("/gates/gated", json!({ "tags": ["new"], "signed_by": ["ci"] })).await;
     fixture.cli.run(&format!("gate override gated@{} --ttl 1d --reason test", tag["digest"].as_str().unwrap())).await;
     for (driver, target, rule) in [
@@ -74,7 +74,7 @@ async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
     push(fixture, "back", "new", 3).await;
     fixture.operator.call(200, "DELETE /repositories/back/tags/new", Value::Null).await;
     let case = Case {
-        cli: "tags rollback back new".to_owned(),
+        cli: "tags rollback back:new".to_owned(),
         api: "POST /repositories/back/tags/new/rollback {}".to_owned(),
         form: "tag/rollback?repository=back&tag=new".to_owned(),
         ..Case::default()

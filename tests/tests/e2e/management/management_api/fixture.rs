@@ -198,9 +198,9 @@ pub(crate) async fn source_with_image() -> SourceRegistry {
 pub(crate) fn add_commands(source: &SourceRegistry, name: &str) -> [String; 3] {
     let remote = format!("{} --allow-http --allow-network 127.0.0.1", source.url());
     [
-        format!("upstream add {name} --prefix cache --url {remote}"),
+        format!("upstream create {name} --prefix cache --url {remote}"),
         format!("import start {name} --prefix imported --wait --from {remote}"),
-        format!("mirror push mirrored {remote} --name {name} --wait"),
+        format!("mirror create mirrored {remote} --name {name} --wait"),
     ]
 }
 

@@ -36,7 +36,7 @@ async fn full_export_restores_equal_digests_in_a_second_cluster() {
     }
     source.push("example.com-other", "v1", &pinned).await;
     for name in ["directory", "file.tar"] {
-        let summary = source.export(&format!("example.com --to {}", target.path(name))).await;
+        let summary = source.export(&format!("example.com --output {}", target.path(name))).await;
         assert!(summary["repositories"] == 3 && summary["tags"] == 3 && summary["manifests"] == 5, "{summary}");
         target.cli.run(&format!("policy set {name} --schema1 accept")).await;
         target.import(&name[..4], &format!("{} --prefix {name}", target.path(name))).await;
@@ -69,7 +69,7 @@ async fn only_a_backup_has_superseded_advisory_databases() {
 async fn export_twice(source: &Site, target: &Site) -> [(&'static str, Image); 3] {
     let shared = [Content::new(1, 5000)];
     source.push("team/app", "v1", &Image::from_layers(1, &shared)).await;
-    source.export(&format!("team --to {}", target.path("full.tar"))).await;
+    source.export(&format!("team --output {}", target.path("full.tar"))).await;
     let newer = [
         ("team/alone", Image::new(4, &[700])),
         ("team/app", Image::from_layers(2, &shared)),
@@ -78,7 +78,7 @@ async fn export_twice(source: &Site, target: &Site) -> [(&'static str, Image); 3
     for (repository, image) in &newer {
         source.push(repository, "v1", image).await;
     }
-    source.export(&format!("team --to {} --since {}", target.path("delta"), target.path("full.tar"))).await;
+    source.export(&format!("team --output {} --since {}", target.path("delta"), target.path("full.tar"))).await;
     assert!(!read_files(&target.path("delta")).contains_key(&blob_path(shared[0].digest())));
     newer
 }
@@ -94,7 +94,7 @@ async fn incremental_export_restores_on_top_of_its_base() {
     for (repository, image) in &newer {
         target.assert_serves(repository, "v1", image).await;
     }
-    target.export(&format!("team --inventory-only --to {}", source.path("inventory"))).await;
+    target.export(&format!("team --inventory-only --output {}", source.path("inventory"))).await;
     assert_eq!(source.export(&format!("team --dry-run --since {}", source.path("inventory"))).await["blobs"], 0);
 }
 
@@ -117,10 +117,10 @@ async fn interrupted_export_continues_within_a_blob() {
     let (site, image) = (Site::start().await, Image::new(1, &[2_500_000]));
     site.push("team/app", "v1", &image).await;
     let path = site.path("out.tar");
-    site.export(&format!("team --to {path}")).await;
+    site.export(&format!("team --output {path}")).await;
     fs::write(format!("{path}.part"), &fs::read(&path).unwrap()[..2_000_000]).unwrap();
     fs::remove_file(&path).unwrap();
-    assert!(site.export(&format!("team --to {path}")).await["resumed_bytes"].as_u64() > Some(1_900_000));
+    assert!(site.export(&format!("team --output {path}")).await["resumed_bytes"].as_u64() > Some(1_900_000));
     assert_eq!(sha256(&unpack(&fs::read(path).unwrap())[&blob_path(&layer(&image))]), layer(&image));
 }
 
@@ -132,9 +132,9 @@ async fn incomplete_image_is_exported_only_on_request() {
     site.cli.run("policy set team --sparse accept").await;
     site.registry.put_manifest("team/app", "v1", &image.manifest).await.unwrap();
     let path = site.path("out");
-    let error = site.cli.try_run(&format!("export team --to {path}")).await.unwrap_err();
+    let error = site.cli.try_run(&format!("export team --output {path}")).await.unwrap_err();
     assert!(error.contains(&format!("team/app:v1 lacks {}", layer(&image))) && !Path::new(&path).exists(), "{error}");
-    assert_eq!(site.export(&format!("team --to {path} --allow-incomplete")).await["missing"], 2);
+    assert_eq!(site.export(&format!("team --output {path} --allow-incomplete")).await["missing"], 2);
     assert!(!read_files(&path).contains_key(&blob_path(&layer(&image))), "the blob of another repository");
 }
 
@@ -181,15 +181,15 @@ async fn delta_prunes_what_its_base_brought_and_skips_partly_cached_images() {
     let (source, target, hub) = tokio::join!(Site::start(), Site::start(), SourceRegistry::start());
     let [kept, leak, local, pulled, unpulled] = [1, 2, 3, 4, 5].map(|seed| Image::new(seed, &[900]));
     hub.push_index("base", "v1", &[&pulled, &unpulled]).await;
-    source.cli.run(&format!("upstream add hub --url {} {}", hub.url(), hub.allow_flags())).await;
+    source.cli.run(&format!("upstream create hub --url {} {}", hub.url(), hub.allow_flags())).await;
     source.registry.manifest("hub/base", "v1").await.expect("the cache fetches the index");
     source.assert_serves("hub/base", &pulled.manifest.digest, &pulled).await;
     source.push("team/app", "v1", &kept).await;
     source.push("team/leak", "v1", &leak).await;
     let [full, delta] = ["full", "delta"].map(|name| target.path(name));
-    source.export(&format!("/ --to {full}")).await;
+    source.export(&format!("/ --output {full}")).await;
     source.cli.run("repo delete team/leak --yes").await;
-    source.export(&format!("/ --to {delta} --since {full}")).await;
+    source.export(&format!("/ --output {delta} --since {full}")).await;
 
     assert!(target.cli.run(&format!("import start full --from {full} --wait")).await.contains("hub/base:v1"));
     target.cli.run("import finish full").await;

@@ -113,9 +113,9 @@ async fn push_times_survive_import_and_export() {
     let link = File::open(site.path(&format!("old/{REPOSITORIES}/app/_manifests/tags/v1/current/link"))).unwrap();
     link.set_modified(UNIX_EPOCH + Duration::from_secs(1_500_000_000)).unwrap();
     site.import("old", &site.path("old/docker/registry/v2")).await;
-    site.export(&format!("app --to {}", site.path("out"))).await;
+    site.export(&format!("app --output {}", site.path("out"))).await;
     site.import("copy", &format!("{} --prefix copy", site.path("out"))).await;
-    let history = site.cli.run("tags history copy/app v1 --json").await;
+    let history = site.cli.run("tags history copy/app:v1 --json").await;
     assert!(history.contains("1500000000000"), "{history}");
 }
 

@@ -23,7 +23,7 @@ async fn nested_indexes_and_referrers_keep_their_digests() {
         let cosign_tag = format!("{}.sig", outer.digest.replace(':', "-"));
         let cosign = test.seed(repository, &cosign_tag, 4).await;
 
-        assert_eq!(test.import("--tag v*").await["problems"], json!([]));
+        assert_eq!(test.import("--tags v*").await["problems"], json!([]));
         assert_eq!(test.cluster.at(0).manifest(repository, "v1").await.unwrap().body, outer.body);
         test.assert_pulls(repository, &cosign_tag, &cosign).await;
         for (subject, referrer) in [(&image, &sbom), (&sbom, &signature)] {
@@ -101,7 +101,7 @@ async fn dry_run_predicts_the_import_and_changes_nothing() {
     for (repository, tag, seed) in [("a/x", "v1", 1), ("a/x", "v2", 1), ("a/x", "dev", 2), ("b", "v1", 3)] {
         test.seed(repository, tag, seed).await;
     }
-    let flags = "--prefix old --map a=team --exclude b --tag v*";
+    let flags = "--prefix old --map a=team --exclude b --tags v*";
     let plan = test.cli.json(&test.start_command(&format!("{flags} --dry-run"))).await.unwrap().remove(0);
     assert_eq!(plan["planned"], json!([{"source": "a/x", "repository": "old/team/x", "tags": 2}]));
     assert_eq!((test.cli.json("import list").await, test.source.count(Match::blobs().get())), (Ok(vec![]), 0));

@@ -93,7 +93,7 @@ async fn import_waits_while_the_rate_limit_is_nearly_used() {
 async fn empty_catalog_is_an_error() {
     let test = Migration::new().await;
     test.source.set_catalog(Catalog::Empty);
-    for flags in ["", "--dry-run", "--skip-check --wait"] {
+    for flags in ["", "--dry-run", "--skip-checks --wait"] {
         let error = test.cli.try_run(&test.start_command(flags)).await.unwrap_err();
         assert!(error.contains("is empty"), "{error}");
     }

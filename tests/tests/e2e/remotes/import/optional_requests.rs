@@ -85,7 +85,7 @@ async fn listed_referrer_is_copied_only_if_it_names_its_subject() {
         .map(|digest| json!({ "mediaType": unrelated.media_type, "digest": digest, "size": unrelated.body.len() }));
     let list = json!({ "schemaVersion": 2, "mediaType": tests::image::INDEX, "manifests": entries });
     test.source.inject(Match::referrers(), respond(&list));
-    assert_eq!(subjects(&test.import("--tag v1").await["problems"]), [format!("unavailable app {absent}")]);
+    assert_eq!(subjects(&test.import("--tags v1").await["problems"]), [format!("unavailable app {absent}")]);
     assert!(test.cluster.at(0).manifest("app", &unrelated.digest).await.is_err());
     test.cli.run("import finish old").await;
     test.cluster.finish().await;

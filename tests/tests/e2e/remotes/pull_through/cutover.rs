@@ -198,7 +198,7 @@ async fn fallback_observes_the_filters_of_the_import() {
     let fixture = Fixture::start(1, Options::default()).await;
     let (url, allowed) = (fixture.source.url(), fixture.source.allow_flags());
     fixture
-        .run(&format!("import start old --from {url} {allowed} --prefix old --repository app --tag v* --wait"))
+        .run(&format!("import start old --from {url} {allowed} --prefix old --repository app --tags v* --wait"))
         .await;
     fixture.run("import cutover old").await;
     for (repository, tag, status) in [("app", "v2", 200), ("app", "nightly", 404), ("other", "v2", 404)] {

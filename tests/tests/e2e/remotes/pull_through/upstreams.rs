@@ -56,9 +56,9 @@ async fn warm_leaves_the_reserve_to_pulls() {
 #[tokio::test]
 #[ignore = "runs in CI"]
 async fn excluded_names_are_neither_fetched_nor_served() {
-    let fixture = Fixture::cache("--allow a*").await;
+    let fixture = Fixture::cache("--include a*").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
-    fixture.configure("--allow a* --deny app").await;
+    fixture.configure("--include a* --exclude app").await;
     for path in [TAG, "hub/app/tags/list", "hub/other/manifests/v1"] {
         assert_eq!(fixture.get(path).await.code(), "NAME_UNKNOWN");
     }
@@ -116,7 +116,7 @@ async fn invalid_upstream_is_refused_before_it_is_contacted() {
         ("other --via atlantis", "use one of: paris"),
         ("hub --replace --prefix moved", "cannot be changed"),
     ] {
-        fixture.assert_refused(&format!("upstream add {arguments} {connection}"), reason).await;
+        fixture.assert_refused(&format!("upstream create {arguments} {connection}"), reason).await;
     }
     assert_eq!(fixture.source.count(Match::any()), 0);
 }

@@ -15,7 +15,7 @@ const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// The local `app` becomes `app` in `project`.
 async fn add_mirror(case: &Case, project: &str) {
-    case.cli.run(&format!("mirror push {} {} --deletes", case.name, case.connection(project))).await;
+    case.cli.run(&format!("mirror create {} {} --prune", case.name, case.connection(project))).await;
 }
 
 /// Waits until the mirror has handled every change, successfully or not, and returns its status.

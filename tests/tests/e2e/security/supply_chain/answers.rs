@@ -190,10 +190,10 @@ async fn check_exceptions(site: &Site) {
     let removal = format!("scan exception remove {CRITICAL} {scope}");
     cli.run(&removal).await;
     assert!(cli.try_run(&removal).await.is_err());
-    cli.run(&format!("scan exception add {CRITICAL} team --package zlib --ttl 1h --reason unrelated")).await;
+    cli.run(&format!("scan exception create {CRITICAL} team --package zlib --ttl 1h --reason unrelated")).await;
     assert_eq!(site.lead.get(SCAN).await["excepted"], 0);
     let (code, _) =
-        cli.exit_code_and_errors(&format!("scan exception add {LOW} team/api:v1 --ttl 1h --reason x")).await;
+        cli.exit_code_and_errors(&format!("scan exception create {LOW} team/api:v1 --ttl 1h --reason x")).await;
     assert_eq!(code, Some(2));
     let fields = [("advisory", LOW), ("scope", "team"), ("reason", "planned"), ("ttl", "30d")];
     let preview = operator.send(form("/console/exception/new?namespace=team", &fields)).await.text();
@@ -281,7 +281,7 @@ async fn search_names_the_regions_that_used_an_image() {
 /// A new database adds an advisory to two images, of which only the one in use is announced.
 async fn check_new_advisory(site: &mut Site, idle: &str, known: Finding) {
     let Fixture { cli, receiver, .. } = &site.fixture;
-    cli.run(&format!("webhook add security {}/security --kind vulnerability-found", receiver.url)).await;
+    cli.run(&format!("webhook create security {}/security --kind vulnerability-found", receiver.url)).await;
     let findings = [known, finding(LOW, "demo", Severity::Low)];
     site.scanner.rescan(&[(site.arm64.as_str(), findings.as_slice()), (idle, findings.as_slice())]).await;
     await_found(cli, LOW, |found| found["total"] == 2).await;
@@ -323,7 +323,7 @@ async fn raised_severity_is_announced_before_pulls_are_refused() {
     let mut site = Site::start(1).await;
     let Fixture { cli, receiver, operator, .. } = &site.fixture;
     cli.run("gate set team --deny high --pulls").await;
-    cli.run(&format!("webhook add notice {}/notice --kind pull-refusal-scheduled", receiver.url)).await;
+    cli.run(&format!("webhook create notice {}/notice --kind pull-refusal-scheduled", receiver.url)).await;
     site.scanner.report(&site.amd64, &[]).await;
     site.scanner.report(&site.arm64, &[finding(CRITICAL, "demo", Severity::Unknown)]).await;
     let raised = [finding(CRITICAL, "demo", Severity::Critical)];

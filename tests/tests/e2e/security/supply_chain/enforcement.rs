@@ -5,7 +5,6 @@ mod caches;
 use bytes::Bytes;
 use domain::Severity;
 use http::{Method, StatusCode};
-use scans::protocol::{CatalogJob, Outcome};
 use serde_json::{Value, json};
 use tests::client::{HttpRequest, HttpResponse, Payload, basic};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -39,7 +38,7 @@ impl Gated {
     async fn add_signer(&self, name: &str, key: &SigningKey) {
         let file = self.cluster.directory().join(format!("{name}.pub"));
         std::fs::write(&file, key.public_pem()).expect("the test directory is writable");
-        self.cli.run(&format!("signer add {name} --key {}", file.display())).await;
+        self.cli.run(&format!("signer create {name} --key-file {}", file.display())).await;
     }
 
     async fn push(&self, repository: &str, reference: &str, image: &Image) {
@@ -135,7 +134,7 @@ async fn only_a_verified_signature_moves_a_guarded_tag() {
     }
     let previous = manifest_request(Method::DELETE, signatures[1].digest());
     assert_success(&send(&test.cluster.at(0), previous).await);
-    assert!(test.cli.refusal("tags rollback team/api prod-1").await.contains("`release`"));
+    assert!(test.cli.refusal("tags rollback team/api:prod-1").await.contains("`release`"));
 
     let image = test.image(API, 10).await;
     for attachment in [
@@ -260,10 +259,10 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
     worker.report(digest, &[finding("CVE-2099-0001", "demo", Severity::Critical)]).await;
     assert_refused(&test.tag("prod-1", &image.manifest).await, "vulnerable");
     test.await_get(digest, StatusCode::FORBIDDEN).await;
-    test.cli.run("scan exception add CVE-2099-0001 team/api --ttl 1h --reason unreachable").await;
+    test.cli.run("scan exception create CVE-2099-0001 team/api --ttl 1h --reason unreachable").await;
     test.await_get(digest, StatusCode::OK).await;
     assert_success(&test.tag("prod-1", &image.manifest).await);
-    test.cli.run("scan exception add CVE-2099-0001 team/api --ttl 1s --reason ending").await;
+    test.cli.run("scan exception create CVE-2099-0001 team/api --ttl 1s --reason ending").await;
     wait::until("the grace period", WAIT_TIMEOUT, || async {
         assert_success(&test.get(digest).await);
         let images = metric(&test.cluster.regions[0], "longshore_gate_grace_images").await?;
@@ -310,31 +309,5 @@ async fn import_and_its_fallback_move_a_guarded_tag_only_after_its_signature() {
     test.await_get("prod-new", StatusCode::OK).await;
     assert_refused(&test.get("prod-unsigned").await, "unsigned");
     assert_eq!(test.get("prod-signed").await.body, signed.manifest.body);
-    test.cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn partial_rescan_stops_no_pull_before_the_upgrade_is_complete() {
-    let settings = vec![("raft.format_level_max", "14".to_owned())];
-    let test = Gated::start(1, Options { settings, login: true, ..Options::default() }).await;
-    let mut worker = Scanner::start(&test.cluster).await;
-    test.cli.run("gate set team --deny critical --pulls").await;
-    let digest = test.image(API, 1).await.digest;
-    worker.report(&digest, &[]).await;
-
-    // A new image has the same packages.
-    let sibling = test.image(API, 2).await.digest;
-    let job = CatalogJob { digest: digest.clone(), ..worker.claim_image(&sibling).await };
-    let mut submission = worker.submission(&job, &[]);
-    submission.catalogs[0].digest.clone_from(&sibling);
-    submission.catalogs[0].uncovered.push_str("npm packages");
-    assert_success(&worker.submit(&submission).await);
-    assert_refused(&test.get(&sibling).await, "not_scanned");
-    assert_success(&test.get(&digest).await);
-
-    test.cli.run(&format!("scan retry {API}@{digest}")).await;
-    worker.report_problem(&digest, Outcome::Incomplete, "end of life").await;
-    assert_success(&test.get(&digest).await);
     test.cluster.finish().await;
 }

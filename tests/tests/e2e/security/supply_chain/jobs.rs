@@ -199,7 +199,7 @@ async fn only_a_good_newer_database_replaces_the_active_one() {
     let cached = Image::new(90, &[100]);
     source.push_image("db", "2", &cached).await;
     let remote = format!("--url {} --allow-http --allow-network 127.0.0.1", source.url());
-    fixture.cli.run(&format!("upstream add hub --prefix cache {remote}")).await;
+    fixture.cli.run(&format!("upstream create hub --prefix cache {remote}")).await;
     let gate = fixture.cli.json("gate set cache --deny high --dry-run").await.expect("a dry run");
     assert!(gate[0]["warnings"].to_string().contains("follow the upstream `hub`"), "{gate:?}");
     fixture.cli.run("scan database set cache/db:2").await;

@@ -37,7 +37,9 @@ impl Site {
         let unsigned = push(&fixture, "unsigned", 2).await;
         let site = Site { fixture, key: SigningKey::generate(), signed, unsigned };
         site.attach(&site.key.sign(&site.signed, Form::Bundle)).await;
-        site.cli().run(&format!("signer add release --key {}", site.file("release.pub", &site.key.public_pem()))).await;
+        site.cli()
+            .run(&format!("signer create release --key-file {}", site.file("release.pub", &site.key.public_pem())))
+            .await;
         site
     }
 
@@ -95,10 +97,10 @@ async fn check_bad_input(site: &Site) {
     let other = site.file("other.pub", &SigningKey::generate().public_pem());
     let mut printed = Vec::new();
     for (code, command) in [
-        (2, format!("signer add bad --key {}", site.file("release.key", &private))),
-        (2, format!("signer add bad {KEYLESS} *")),
-        (2, format!("signer add bad {KEYLESS} ci@example.com --trusted-root {other}")),
-        (4, format!("signer add release --key {other}")),
+        (2, format!("signer create bad --key-file {}", site.file("release.key", &private))),
+        (2, format!("signer create bad {KEYLESS} *")),
+        (2, format!("signer create bad {KEYLESS} ci@example.com --trusted-root {other}")),
+        (4, format!("signer create release --key-file {other}")),
         (1, "signer remove unknown".to_owned()),
         (2, "gate set team --signed-by unknown".to_owned()),
         (2, "gate set team --signed-by release --tags v[1".to_owned()),
@@ -191,8 +193,8 @@ async fn check_settings_file(site: &Site) {
     let cli = site.cli();
     for command in [
         "scan database set tools/db:2 --max-age 3d",
-        "scan exception add cve-2099-0001 team --package demo --ttl 30d --reason planned",
-        &format!("signer add ci {KEYLESS} https://ci.test/team/*"),
+        "scan exception create cve-2099-0001 team --package demo --ttl 30d --reason planned",
+        &format!("signer create ci {KEYLESS} https://ci.test/team/*"),
     ] {
         cli.run(command).await;
     }

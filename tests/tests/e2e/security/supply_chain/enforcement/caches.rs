@@ -21,7 +21,7 @@ async fn start(regions: usize) -> (Gated, SourceRegistry) {
         Gated::start(regions, Options { settings, allowed: vec!["upstream_failed"], ..Options::default() }).await;
     let upstream = SourceRegistry::in_memory().await;
     let connection = format!("--url {} {}", upstream.url(), upstream.allow_flags());
-    test.cli.run(&format!("upstream add team --ttl 0s --negative-ttl 0s {connection}")).await;
+    test.cli.run(&format!("upstream create team --ttl 0s --negative-ttl 0s {connection}")).await;
     (test, upstream)
 }
 
