@@ -17,7 +17,6 @@ mod join_request;
 mod leftover;
 mod merges;
 mod migrate;
-mod older_node;
 mod publish_ca;
 mod recover;
 mod replay;
@@ -34,6 +33,7 @@ use domain::{
 };
 use identity::Keys;
 use runtime::{Tasks, ThreadPool};
+use state::FORMAT_LEVEL_MIN;
 use state::command::NewNode;
 use state::view::View;
 use tls::{KeyError, NodeName};
@@ -145,12 +145,6 @@ pub(crate) async fn init(
     tasks: Tasks,
 ) -> Result<RunningNode, Error> {
     ensure_not_member(&config)?;
-    if !config.insecure && config.format_level_max < state::AUTH_LEVEL {
-        let detail =
-            format!("a cluster with mTLS needs format level {}; remove raft.format_level_max", state::AUTH_LEVEL);
-        return Err(Error::Refused { detail });
-    }
-    ensure_supports_members(&config, &node)?;
     let leftover = LeftoverFiles::find(&config)?;
     if let Some(leftover) = &leftover {
         leftover.ensure_not_member(&config.data)?;
@@ -203,7 +197,6 @@ pub(crate) async fn join(
         let detail = "a join token is required; create one with `cluster-cli token create --join`".to_owned();
         return Err(Error::Refused { detail });
     }
-    ensure_supports_members(&config, &node)?;
     let leftover = LeftoverFiles::find(&config)?;
     if let Some(leftover) = &leftover {
         leftover.ensure_not_member(&config.data)?;
@@ -313,12 +306,15 @@ fn ensure_not_member(config: &Config) -> Result<(), Error> {
     }
 }
 
-fn ensure_supports_members(config: &Config, node: &NewNode) -> Result<(), Error> {
-    if config.format_level_max >= state::MEMBERS_LEVEL || !node.has_name_or_zone() {
+/// Refuses a limit that would keep the cluster from ever taking a write.
+pub(crate) fn check_level_limit(config: &Config) -> Result<(), Error> {
+    if config.format_level_max >= FORMAT_LEVEL_MIN {
         return Ok(());
     }
-    let detail =
-        format!("a member name or zone needs format level {}; remove raft.format_level_max", state::MEMBERS_LEVEL);
+    let detail = format!(
+        "raft.format_level_max is {}, but this release needs format level {FORMAT_LEVEL_MIN}; remove the key",
+        config.format_level_max
+    );
     Err(Error::Refused { detail })
 }
 
@@ -329,28 +325,6 @@ mod tests {
     use super::*;
     use crate::model::Profile;
     use crate::tests::single_node::first_node;
-
-    #[tokio::test]
-    async fn member_name_is_refused_below_its_format_level() {
-        let dir = tempfile::tempdir().expect("folder");
-        let data = dir.path().join("data");
-        let config = Config { data, format_level_max: state::MEMBERS_LEVEL - 1, ..Config::for_tests(Profile::Lan) };
-        let node = NewNode { member: MemberName::parse("paris-1").expect("valid"), ..first_node(&config) };
-        let format: FormatStore = Box::new(|_, _| Err("the store must stay unformatted".to_owned()));
-        let result = init(config.clone(), node, Durability::Majority, format, Tasks::new()).await;
-        assert!(matches!(result, Err(Error::Refused { detail }) if detail.contains("raft.format_level_max")));
-        assert!(!config.data.exists());
-    }
-
-    #[tokio::test]
-    async fn init_with_mtls_is_refused_below_its_format_level() {
-        let dir = tempfile::tempdir().expect("folder");
-        let data = dir.path().join("data");
-        let config = Config { data, insecure: false, format_level_max: 3, ..Config::for_tests(Profile::Lan) };
-        let format: FormatStore = Box::new(|_, _| Err("the store must stay unformatted".to_owned()));
-        let result = init(config.clone(), first_node(&config), Durability::Majority, format, Tasks::new()).await;
-        assert!(matches!(result, Err(Error::Refused { detail }) if detail.contains("raft.format_level_max")));
-    }
 
     /// The blob store is already formatted for the first attempt's cluster id, so a retry must reuse that id.
     #[tokio::test]

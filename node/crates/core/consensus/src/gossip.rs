@@ -1,6 +1,4 @@
 //! Polls every peer for what it has seen of each node. That reveals rollbacks, clones and changed addresses.
-//!
-//! A peer of an older release fails every poll, and so contributes nothing.
 
 pub(crate) mod progress_file;
 

@@ -77,6 +77,7 @@ impl Handle {
         store: Option<StoreIdentity>,
         tasks: Tasks,
     ) -> Result<OpenOutcome, bootstrap::Error> {
+        bootstrap::check_level_limit(&config)?;
         let running = bootstrap::open(config, store, tasks).await?;
         Ok(running.map_or(OpenOutcome::Unjoined, |running| OpenOutcome::Member(running.into())))
     }
@@ -90,6 +91,7 @@ impl Handle {
         format: FormatStore,
         tasks: Tasks,
     ) -> Result<Handle, bootstrap::Error> {
+        bootstrap::check_level_limit(&config)?;
         bootstrap::init(config, node, durability, format, tasks).await.map(Handle::from)
     }
 
@@ -106,6 +108,7 @@ impl Handle {
         format: FormatStore,
         tasks: Tasks,
     ) -> Result<Handle, bootstrap::Error> {
+        bootstrap::check_level_limit(&config)?;
         bootstrap::join(config, peer, node, replace, format, tasks).await.map(Handle::from)
     }
 

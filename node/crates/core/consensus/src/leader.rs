@@ -136,7 +136,6 @@ async fn rotate_secrets(
     has_removed_node: bool,
     next_key: &mut [u8; 32],
 ) -> Result<(), Error> {
-    let format_level = view.meta()?.map_or(0, |meta| meta.format_level);
     let mut changes = Vec::new();
     let exposed_since = view.secrets_exposed_since()?.filter(|_| !has_removed_node);
     let is_exposed = exposed_since.is_some();
@@ -164,7 +163,7 @@ async fn rotate_secrets(
             exposed_since,
         });
     }
-    for change in changes.into_iter().map(Command::Auth).filter(|change| change.level() <= format_level) {
+    for change in changes.into_iter().map(Command::Auth).filter(|change| proposer.is_permitted(change)) {
         proposer.propose(Origin::system(), change).await?;
     }
     Ok(())
@@ -219,8 +218,9 @@ impl Reconciler {
                 plan(&nodes, &members, &stores, &raft)
             }
         };
+        let is_permitted = |action: &Action| action.command().is_none_or(|command| proposer.is_permitted(&command));
         let action = match action {
-            None => plan_policy_work(view.placement_move()?, &view.quotas()?),
+            None => plan_policy_work(view.placement_move()?, &view.quotas()?).filter(is_permitted),
             action => action,
         };
         let description = action.as_ref().map(|action| action.describe(&view));

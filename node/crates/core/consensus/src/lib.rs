@@ -18,7 +18,7 @@
 //! raft_node                           the running Raft instance: leadership, quorum and shutdown
 //! network                             peer connections and RPC clients
 //! log, state_machine                  the log file; the state file and its snapshots
-//! raft                                openraft's types, configuration and encoding
+//! raft, level_check                   openraft's types, configuration and encoding; what a format level permits
 //! model                               shared types: configuration, results and errors
 //! simulated, command_generator        for tests only: the simulated network; random commands
 //! ```
@@ -32,6 +32,7 @@ mod handle;
 mod key_sharing;
 mod leader;
 mod leader_link;
+mod level_check;
 mod log;
 mod maintenance;
 mod model;

@@ -14,6 +14,7 @@ mod observations;
 pub(crate) mod path_mtu;
 pub(crate) mod peers;
 pub(crate) mod read_lease;
+pub(crate) mod release;
 pub(crate) mod responses;
 pub(crate) mod snapshots;
 pub(crate) mod transport;

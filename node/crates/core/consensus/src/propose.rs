@@ -2,6 +2,7 @@
 //! the command may have been applied.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +15,10 @@ use runtime::{DurationHistogram, correlation, random};
 use state::command::{Command, Proposal, ProposalSource};
 use state::outcome::{Outcome, Refusal};
 use state::view::Freshness;
-use state::wire;
+use state::{FORMAT_LEVEL_MIN, wire};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, SemaphorePermit};
 
+use crate::level_check::{self, LevelObstacle};
 use crate::model::{AppliedProposal, Origin, ProposeError};
 use crate::network::forward;
 use crate::network::responses::ProposeAttempt;
@@ -38,6 +40,15 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(15);
 const PROPOSAL_BYTES_MIN: usize = 32 * 1024;
 /// Twice the longest interval between ticks. A later deadline cannot have passed unnoticed.
 const DEADLINE_HORIZON_MS: u64 = 120_000;
+/// For this many failover waits after a start, the other nodes are expected to start and report their format level.
+const STARTUP_FAILOVERS: u32 = 5;
+/// Clients commonly give up after 30 s.
+const STARTUP_WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// How long a proposal waits for the format level to rise.
+fn level_wait(uptime: Duration, failover_wait: Duration) -> Duration {
+    (failover_wait * STARTUP_FAILOVERS).saturating_sub(uptime).min(STARTUP_WAIT_MAX).max(failover_wait)
+}
 
 /// Waits in FIFO order for a proposal's part of a budget. Each waiter is a request or a worker, which bounds the queue.
 async fn reserve(budget: &Semaphore, bytes: usize) -> Result<SemaphorePermit<'_>, ProposeError> {
@@ -71,13 +82,21 @@ pub(crate) struct Proposer {
     pub(crate) commit_latency: Arc<DurationHistogram>,
     /// Locked while a tick is in flight, so that a command which waits for it follows it in the log.
     pub(crate) tick_mark: Arc<AsyncMutex<Option<TickMark>>>,
+    started: Instant,
+    has_logged_incomplete_upgrade: Arc<AtomicBool>,
 }
 
 impl Proposer {
     pub(crate) fn new(raft_node: RaftNode) -> Self {
-        let node_budget = Arc::new(Semaphore::new(limits::PROPOSAL_BYTES_NODE_MAX));
-        let leader_budget = Arc::new(Semaphore::new(limits::PROPOSAL_BYTES_LEADER_MAX));
-        Proposer { raft_node, node_budget, leader_budget, commit_latency: Arc::default(), tick_mark: Arc::default() }
+        Proposer {
+            raft_node,
+            node_budget: Arc::new(Semaphore::new(limits::PROPOSAL_BYTES_NODE_MAX)),
+            leader_budget: Arc::new(Semaphore::new(limits::PROPOSAL_BYTES_LEADER_MAX)),
+            commit_latency: Arc::default(),
+            tick_mark: Arc::default(),
+            started: clock::now(),
+            has_logged_incomplete_upgrade: Arc::default(),
+        }
     }
 
     fn proposal(&self, origin: Origin, command: Command) -> Proposal {
@@ -105,11 +124,7 @@ impl Proposer {
     pub(crate) async fn propose(&self, origin: Origin, command: Command) -> Result<AppliedProposal, ProposeError> {
         let (is_maintenance, generation, is_dry_run) = (command.is_maintenance(), origin.generation, origin.is_dry_run);
         let proposal = self.proposal(origin, command);
-        let (needed, active) = (proposal.level(), self.raft_node.state_file.format_level());
-        if needed > active && active > 0 {
-            // Nodes on an older release could not decode the command.
-            return Err(Refusal::LevelNotActive { needed, active }.into());
-        }
+        self.await_level(&proposal).await?;
         if is_dry_run {
             return self.dry_run(&proposal);
         }
@@ -129,7 +144,7 @@ impl Proposer {
             }
             let other = is_active(Bug::RepeatWrites)
                 .then(|| wire::encode_proposal(&Proposal { request: random::request_id(), ..proposal.clone() }));
-            let attempt = self.attempt(other.as_ref().unwrap_or(&encoded), &proposal.command, started).await;
+            let attempt = self.attempt(other.as_ref().unwrap_or(&encoded), &proposal, started).await;
             let pause = if matches!(attempt, ProposeAttempt::Busy) { BUSY_PAUSE } else { RETRY_PAUSE };
             match attempt {
                 ProposeAttempt::Applied { index, revision, outcome } => {
@@ -158,6 +173,48 @@ impl Proposer {
                     return Err(if may_be_applied { ProposeError::Unknown } else { unavailable });
                 }
             }
+        }
+    }
+
+    fn check_level(&self, proposal: &Proposal) -> Result<(), LevelObstacle> {
+        level_check::check(proposal, self.raft_node.state_file.format_level())
+    }
+
+    /// False if the format level holds up this command. For the tasks that the level itself depends on, which must not
+    /// wait for it.
+    pub(crate) fn is_permitted(&self, command: &Command) -> bool {
+        self.check_level(&self.proposal(Origin::system(), command.clone())).is_ok()
+    }
+
+    /// Fails unless the format level permits the proposal. Waits briefly if the cluster is about to raise it.
+    async fn await_level(&self, proposal: &Proposal) -> Result<(), ProposeError> {
+        let stopping = self.raft_node.tasks.token();
+        if self.check_level(proposal) == Err(LevelObstacle::UpgradeIncomplete) {
+            let mut level = self.raft_node.state_file.watch_format_level();
+            let raised = async { drop(level.wait_for(|level| *level >= FORMAT_LEVEL_MIN).await) };
+            let limit = level_wait(self.started.elapsed(), self.raft_node.timing().failover_wait);
+            stopping.run_until_cancelled(tokio::time::timeout(limit, raised)).await;
+        }
+        match self.check_level(proposal) {
+            Ok(()) => Ok(()),
+            Err(LevelObstacle::NotActive { needed, active }) => Err(Refusal::LevelNotActive { needed, active }.into()),
+            Err(LevelObstacle::UpgradeIncomplete) => {
+                if !stopping.is_cancelled() {
+                    self.log_incomplete_upgrade();
+                }
+                let reason = self.raft_node.unavailable_reason();
+                let detail = reason.unwrap_or_else(|| self.raft_node.describe_incomplete_upgrade());
+                Err(ProposeError::Unavailable { detail })
+            }
+        }
+    }
+
+    /// Logs once, because background tasks keep retrying their writes.
+    fn log_incomplete_upgrade(&self) {
+        if let Some(reason) = self.raft_node.upgrade_problem()
+            && !self.has_logged_incomplete_upgrade.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(code = "upgrade_incomplete", %reason, "writes are refused until the upgrade is complete");
         }
     }
 
@@ -232,9 +289,9 @@ impl Proposer {
         }
     }
 
-    async fn attempt(&self, proposal: &Bytes, command: &Command, started: Instant) -> ProposeAttempt {
+    async fn attempt(&self, encoded: &Bytes, proposal: &Proposal, started: Instant) -> ProposeAttempt {
         let quorum = self.raft_node.quorum.status();
-        if !quorum.has_quorum || self.is_suspended(command.is_maintenance()) {
+        if !quorum.has_quorum || self.is_suspended(proposal.command.is_maintenance()) {
             return ProposeAttempt::NotLeader(None);
         }
         let remaining = PROPOSAL_TIMEOUT.saturating_sub(started.elapsed());
@@ -242,16 +299,18 @@ impl Proposer {
             None => ProposeAttempt::NotLeader(None),
             Some(node) if node == self.raft_node.identity.node => {
                 // A partitioned leader keeps the write pending until it learns of a new leader, so bound the wait.
-                let submitted = tokio::time::timeout(remaining, self.submit(proposal.clone(), command)).await;
+                let submitted = tokio::time::timeout(remaining, self.submit(encoded.clone(), proposal)).await;
                 submitted.unwrap_or(ProposeAttempt::Unknown)
             }
-            Some(node) => self.forward(node, proposal.clone(), remaining).await,
+            Some(node) => self.forward(node, encoded.clone(), remaining).await,
         }
     }
 
-    /// Appends a proposal, if this node is the leader. `command` is the one that it encodes.
-    pub(crate) async fn submit(&self, proposal: Bytes, command: &Command) -> ProposeAttempt {
-        if self.is_suspended(command.is_maintenance()) {
+    /// Appends a proposal, if this node is the leader. `encoded` is its encoding.
+    pub(crate) async fn submit(&self, encoded: Bytes, proposal: &Proposal) -> ProposeAttempt {
+        let command = &proposal.command;
+        // The node that forwarded it may know no level yet, or run 853f3a62. It retries, as during an election.
+        if self.is_suspended(command.is_maintenance()) || self.check_level(proposal).is_err() {
             return ProposeAttempt::NotLeader(None);
         }
         if matches!(command, Command::Tick { elapsed_ms: 0, .. }) {
@@ -268,7 +327,7 @@ impl Proposer {
         {
             return ProposeAttempt::NotLeader(None);
         }
-        self.append(proposal).await
+        self.append(encoded).await
     }
 
     /// Appends a tick, unless cluster time is at most `lag_max` behind. Without it, a lifetime would count from the
@@ -377,6 +436,14 @@ impl Proposer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn proposal_waits_longer_for_the_level_right_after_a_start() {
+        for (uptime_s, failover_s, expected_s) in [(0, 3, 15), (10, 3, 5), (60, 3, 3), (0, 10, 20), (0, 25, 25)] {
+            let wait = level_wait(Duration::from_secs(uptime_s), Duration::from_secs(failover_s));
+            assert_eq!(wait, Duration::from_secs(expected_s), "after {uptime_s} s");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn proposal_waits_for_the_budget_and_is_refused_last() {

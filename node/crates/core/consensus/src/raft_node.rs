@@ -19,6 +19,7 @@ mod stop_check;
 mod topology;
 mod transfer;
 mod unknown_peers;
+mod upgrade;
 mod vote_lease;
 
 use std::sync::Arc;

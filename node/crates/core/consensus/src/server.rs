@@ -2,6 +2,7 @@
 
 mod join;
 mod metadata;
+mod release_check;
 mod snapshot;
 
 use domain::limits;

@@ -7,6 +7,10 @@
 /// Highest format level that this release supports.
 pub const FORMAT_LEVEL: u32 = 20;
 
+/// The lowest level at which a cluster takes writes, and which each of its nodes must support. Other crates assume it.
+/// Lower levels exist so that old data opens, and old logs replay.
+pub const FORMAT_LEVEL_MIN: u32 = 20;
+
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
 
@@ -14,59 +18,59 @@ pub(crate) const PLACEMENT_LEVEL: u32 = 3;
 pub(crate) const QUOTA_LEVEL: u32 = 3;
 
 /// Adds the cluster CA, operators, and join and enrollment tokens.
-pub const AUTH_LEVEL: u32 = 4;
+pub(crate) const AUTH_LEVEL: u32 = 4;
 
 /// Adds the audit log, and protects the child manifests of immutable tags.
-pub const AUDIT_LEVEL: u32 = 5;
+pub(crate) const AUDIT_LEVEL: u32 = 5;
 
 /// Adds OIDC login for operators, user-owned robots and prefix admins.
-pub const IDENTITY_LEVEL: u32 = 6;
+pub(crate) const IDENTITY_LEVEL: u32 = 6;
 
 /// Adds buckets shared by several members.
-pub const SHARED_BUCKET_LEVEL: u32 = 7;
+pub(crate) const SHARED_BUCKET_LEVEL: u32 = 7;
 
 /// Adds the DNS zone.
-pub const DNS_LEVEL: u32 = 8;
+pub(crate) const DNS_LEVEL: u32 = 8;
 
 /// Adds events and webhooks.
-pub const EVENTS_LEVEL: u32 = 8;
+pub(crate) const EVENTS_LEVEL: u32 = 8;
 
 /// Adds webhook gap counts and the cancellation of redeliveries.
-pub const WEBHOOK_GAPS_LEVEL: u32 = 9;
+pub(crate) const WEBHOOK_GAPS_LEVEL: u32 = 9;
 
 /// Tightens retention, immutability, grants and quotas. `docs/internals/storage-format.md` lists the changes.
-pub const SAFEGUARDS_LEVEL: u32 = 10;
+pub(crate) const SAFEGUARDS_LEVEL: u32 = 10;
 
 /// Adds the trash, repository deletion, pull counts, account roles, single sign-on and conditional changes.
-pub const MANAGEMENT_LEVEL: u32 = 11;
+pub(crate) const MANAGEMENT_LEVEL: u32 = 11;
 
 /// Adds read leases, cluster-wide timing and leader placement.
-pub const LEASE_LEVEL: u32 = 12;
+pub(crate) const LEASE_LEVEL: u32 = 12;
 
 /// Adds upstreams, imports, mirrors, eviction, schema 1 manifests, bcrypt passwords and network grants.
-pub const REMOTE_LEVEL: u32 = 13;
+pub(crate) const REMOTE_LEVEL: u32 = 13;
 
 /// Adds inherited protections, residency, exact restores from the trash, safeguards for replicas and mirrors, rate
 /// limits, the user names of other registries, and more groups from single sign-on.
-pub const SAFETY_LEVEL: u32 = 14;
+pub(crate) const SAFETY_LEVEL: u32 = 14;
 
 /// Adds regions with several members, member names, availability zones and join tokens with several uses.
-pub const MEMBERS_LEVEL: u32 = 14;
+pub(crate) const MEMBERS_LEVEL: u32 = 14;
 
 /// Adds team robots, groups, policies and webhooks, descriptions, refused pushes and disabled users.
-pub const TEAMS_LEVEL: u32 = 14;
+pub(crate) const TEAMS_LEVEL: u32 = 14;
 
 /// Adds signers, gates, overrides and vulnerability scanning.
-pub const GATES_LEVEL: u32 = 14;
+pub(crate) const GATES_LEVEL: u32 = 14;
 
 /// Adds stricter scan verdicts, and the notice before a pull gate refuses an image that it serves.
-pub const VERDICTS_LEVEL: u32 = 15;
+pub(crate) const VERDICTS_LEVEL: u32 = 15;
 
 /// Adds namespaces as objects, with their removal and their ceilings.
-pub const NAMESPACES_LEVEL: u32 = 16;
+pub(crate) const NAMESPACES_LEVEL: u32 = 16;
 
 /// Keeps the tokens of clients valid after a decommission.
-pub const CONTINUITY_LEVEL: u32 = 17;
+pub(crate) const CONTINUITY_LEVEL: u32 = 17;
 
 /// Gives deleted blobs an owner, and applies its quota and residency to them. Accepts a user's grant to the robot or
 /// group of a removed namespace, like one to any other unknown name. Records when a namespace is created, and
@@ -74,15 +78,15 @@ pub const CONTINUITY_LEVEL: u32 = 17;
 pub(crate) const OWNERSHIP_LEVEL: u32 = 18;
 
 /// Keeps serving a DNS name after it is replaced, and lets a member change its public URL.
-pub const RENAME_LEVEL: u32 = 19;
+pub(crate) const RENAME_LEVEL: u32 = 19;
 
 /// Counts the replicas of stand-ins towards a push's durability, and keeps a stand-in from leaving early. Every node
 /// also relays running uploads, and takes forwarded ones over its links.
-pub const HANDOFF_LEVEL: u32 = 19;
+pub(crate) const HANDOFF_LEVEL: u32 = 19;
 
 /// Adds deployed images, blocks, the permission `report`, and the uses that edge sites report. A use restarts the
 /// `untagged` period, and the content of a tag decides whether it is attached to an image.
-pub const IN_USE_LEVEL: u32 = 20;
+pub(crate) const IN_USE_LEVEL: u32 = 20;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.

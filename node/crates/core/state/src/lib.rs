@@ -36,12 +36,7 @@ pub mod wire;
 
 pub use command::Command;
 pub use condition::{Condition, Resource, Version};
-pub use level::{
-    AUDIT_LEVEL, AUTH_LEVEL, CONTINUITY_LEVEL, DNS_LEVEL, EVENTS_LEVEL, FORMAT_LEVEL, GATES_LEVEL, HANDOFF_LEVEL,
-    IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL, MEMBERS_LEVEL, NAMESPACES_LEVEL, PULL_REPORTS_PER_WINDOW,
-    REMOTE_LEVEL, RENAME_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL, TEAMS_LEVEL, VERDICTS_LEVEL,
-    WEBHOOK_GAPS_LEVEL,
-};
+pub use level::{FORMAT_LEVEL, FORMAT_LEVEL_MIN, PULL_REPORTS_PER_WINDOW};
 pub use outcome::Outcome;
 pub use table::journal::{ContentKey, Journal};
 pub use table::{Batch, ChangeSummary, Divergence, Error, StateHasher, TABLE, probe_cluster_rows};

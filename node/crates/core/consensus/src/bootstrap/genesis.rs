@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::impls::BasicNode;
 use runtime::random;
-use state::command::{AuthChange, Command, ConsensusChange, NewNode};
+use state::command::{Command, ConsensusChange, NewNode};
 use state::outcome::Refusal;
 use state::rows::TimingSetting;
 
@@ -68,13 +68,6 @@ pub(super) async fn run(
         Err(error) => return Err(Error::Unavailable { detail: error.to_string() }),
     };
     raft_node.wait_applied(applied.max(Revision(1)), GENESIS_TIMEOUT).await;
-    let require_login = Command::Auth(AuthChange::RequireLogin(true));
-    let is_required = raft_node.access.get().map_err(storage_error)?.is_login_required;
-    if raft_node.config.login && !is_required && require_login.level() <= raft_node.config.format_level_max {
-        // At older format levels, `Genesis` does not enable the login requirement.
-        let required = proposer.propose(Origin::new("operator"), require_login).await;
-        required.map_err(|error| Error::Unavailable { detail: error.to_string() })?;
-    }
     enable_derived_timing(proposer).await
 }
 
@@ -82,7 +75,7 @@ pub(super) async fn run(
 async fn enable_derived_timing(proposer: &Proposer) -> Result<(), Error> {
     let config = &proposer.raft_node.config;
     let command = Command::Consensus(ConsensusChange::SetTiming(TimingSetting::Auto { round_trip_ms: 0 }));
-    if config.profile == Profile::Auto && command.level() <= proposer.raft_node.state_file.format_level() {
+    if config.profile == Profile::Auto {
         let enabled = proposer.propose(Origin::system(), command).await;
         enabled.map_err(|error| Error::Unavailable { detail: error.to_string() })?;
     }

@@ -13,10 +13,10 @@ use tls::{Key, PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
 use tonic::transport::{Channel, Endpoint};
 
 use super::Error;
-use super::older_node::has_refused_empty_region;
 use crate::model::{ChannelClass, Config};
 use crate::network::join_protocol::{AdmitReply, AdmitRequest, IssuedCredentials, JoinClient};
 use crate::network::peers;
+use crate::network::release::{self, Release, TOO_OLD, UPGRADE_ADVICE};
 
 /// Longer than the 30 s that the peer's proposal may take, and its wait to apply it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -59,6 +59,7 @@ pub(crate) async fn send(config: &Config, peer: &str, join: JoinRequest<'_>) -> 
         let cause = root_cause(&*error);
         unavailable(peer, &format!("unreachable ({cause}); check that it is running, or use another member"))
     })?;
+    ensure_supported_release(peer, channel.clone()).await?;
     // The peer fills in the request id, revision, time and member.
     let proposal = Proposal {
         request: RequestId::default(),
@@ -89,7 +90,7 @@ pub(crate) async fn send(config: &Config, peer: &str, join: JoinRequest<'_>) -> 
     let reply = tokio::time::timeout(RESPONSE_TIMEOUT, JoinClient::new(channel).mint(request))
         .await
         .map_err(|_| unavailable(peer, "timed out; try again"))?
-        .map_err(|status| status_error(peer, node, &status))?;
+        .map_err(|status| status_error(peer, &status))?;
     let admission = decode_admission(peer, reply.into_inner())?;
     if node_key.is_some() && admission.credentials.is_none() {
         return Err(unavailable(peer, "issued no certificate for this node's key"));
@@ -101,16 +102,19 @@ fn unavailable(peer: &str, detail: &str) -> Error {
     Error::Unavailable { detail: format!("member {peer}: {detail}") }
 }
 
-fn status_error(peer: &str, node: &NewNode, status: &tonic::Status) -> Error {
-    let is_older_release = node.has_name_or_zone() && has_refused_empty_region(status);
+/// An older cluster would admit this node, and then count on a member that refuses it.
+async fn ensure_supported_release(peer: &str, channel: Channel) -> Result<(), Error> {
+    match release::probe(channel).await.map_err(|status| status_error(peer, &status))? {
+        Release::Supported => Ok(()),
+        Release::TooOld => {
+            Err(Error::Refused { detail: format!("member {peer} {TOO_OLD}, so nothing was changed; {UPGRADE_ADVICE}") })
+        }
+    }
+}
+
+fn status_error(peer: &str, status: &tonic::Status) -> Error {
     match status.code() {
         tonic::Code::PermissionDenied => Error::TokenRejected { detail: describe_status(status) },
-        tonic::Code::InvalidArgument if is_older_release => Error::Refused {
-            detail: format!(
-                "{peer} runs a release without member names and zones, so nothing was changed; upgrade every node \
-                 first"
-            ),
-        },
         _ => unavailable(peer, &describe_status(status)),
     }
 }
@@ -128,8 +132,7 @@ fn decode_admission(peer: &str, reply: AdmitReply) -> Result<Admission, Error> {
             .ok_or_else(|| unavailable(peer, "sent a malformed cluster id"))?,
         incarnation: Incarnation(reply.incarnation),
         node: NodeId(reply.node),
-        // In a cluster with an older release, every member has the number of its region.
-        region: RegionId(if reply.region_id == 0 { reply.region } else { reply.region_id }),
+        region: RegionId(reply.region_id),
         applicant: StoreApplicant {
             member: MemberId(reply.region),
             has_siblings: reply.has_siblings,
@@ -196,35 +199,4 @@ fn is_untrusted_server(error: &(dyn std::error::Error + 'static)) -> bool {
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let text = innermost_error(error).to_string();
     text.split(" (os error").next().unwrap_or(&text).to_lowercase()
-}
-
-#[cfg(test)]
-mod tests {
-    use domain::MemberName;
-
-    use super::*;
-    use crate::model::Profile;
-    use crate::tests::single_node::first_node;
-
-    const PEER: &str = "127.0.0.1:7001";
-
-    #[test]
-    fn older_release_refuses_a_named_member_with_advice() {
-        let plain = first_node(&Config::for_tests(Profile::Lan));
-        let named = NewNode { member: MemberName::parse("paris-2").unwrap(), ..plain.clone() };
-        let status = tonic::Status::invalid_argument("log field `region` is missing or malformed");
-        assert!(matches!(status_error(PEER, &named, &status), Error::Refused { detail } if detail.contains("upgrade")));
-        assert!(matches!(status_error(PEER, &plain, &status), Error::Unavailable { .. }));
-    }
-
-    #[test]
-    fn reply_of_an_older_release_starts_a_region() {
-        let reply = AdmitReply { cluster: vec![1; 16].into(), node: 4, region: 3, ..AdmitReply::default() };
-        let admission = decode_admission(PEER, reply).unwrap();
-        assert_eq!(admission.region, RegionId(3));
-        assert_eq!(
-            admission.applicant,
-            StoreApplicant { member: MemberId(3), has_siblings: false, stores: Vec::new() }
-        );
-    }
 }

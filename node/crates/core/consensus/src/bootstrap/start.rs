@@ -131,6 +131,7 @@ async fn open_node(
     let file = Arc::new(file);
     let spools = Arc::new(SpoolManager::new(file.clone(), config.data.join("snapshots")));
     check_format(&file, config.format_level_max)?;
+    peers.releases().follow(file.watch_format_level());
     let started = start_raft::start(&config, &identity, log, &spools, &peers, is_received).await;
     // Raft flushes the replayed rows as it starts. If that needs a corrupt page, the next start must replace the state.
     if matches!(started, Err(Error::Storage { .. })) && file.database().corruption().is_some() {

@@ -98,6 +98,12 @@ impl Reads {
         self.reader.raft_node.state_file.format_level()
     }
 
+    /// The cause and the remedy, if the cluster takes no writes until its format level rises, or if this node refuses a
+    /// peer whose release is too old.
+    pub fn upgrade_problem(&self) -> Option<String> {
+        self.reader.raft_node.upgrade_problem()
+    }
+
     /// The number of members in the local state.
     pub fn member_count(&self) -> Result<usize, view::Error> {
         Ok(self.reader.raft_node.topology.get()?.member_count)

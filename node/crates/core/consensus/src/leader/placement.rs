@@ -60,9 +60,7 @@ pub(crate) async fn place_leader(raft_node: RaftNode) {
 
 /// Returns `None` while placement is inactive. An unfit node's state may be wrong, or on a stalled disk.
 fn read_state<T>(raft_node: &RaftNode, read: impl FnOnce(&View) -> Result<T, view::Error>) -> Option<T> {
-    let is_active = raft_node.state_file.format_level() >= state::LEASE_LEVEL
-        && raft_node.writes_suspended_for().is_none()
-        && step_down::is_fit_to_lead(raft_node);
+    let is_active = raft_node.writes_suspended_for().is_none() && step_down::is_fit_to_lead(raft_node);
     let result = is_active.then(|| read(&raft_node.local_view()?))?;
     result.inspect_err(|error| tracing::debug!(%error, "leader placement cannot read the state")).ok()
 }

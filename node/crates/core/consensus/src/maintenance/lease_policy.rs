@@ -69,8 +69,7 @@ fn policy(raft_node: &RaftNode, leader: LeaderId, settings: &Settings) -> GrantP
     let duration_max = timing.election_max.min(LEASE_MAX);
     let follows_round_trips = settings.is_timing_measured && timing.profile == Profile::Auto;
     let duration_min = if follows_round_trips { Timing::ELECTION_MAX_SHORTEST } else { duration_max };
-    let is_enabled =
-        raft_node.config.read_leases != LeaseMode::Off && raft_node.state_file.format_level() >= state::LEASE_LEVEL;
+    let is_enabled = raft_node.config.read_leases != LeaseMode::Off;
     let mut nodes = raft_node.membership().latest_and_committed_nodes();
     nodes.remove(&raft_node.identity.node);
     let metrics = raft_node.raft.metrics();

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use domain::{Revision, StoreId};
+use domain::Revision;
 use runtime::Backoff;
 use state::Outcome;
 use state::command::{Command, StoreClaim};
 use state::outcome::{GroupingRefusal, InvalidCommand, Refusal};
 
-use crate::model::{Origin, ProposeError};
+use crate::model::{Config, Identity, Origin, ProposeError};
 use crate::propose::Proposer;
 use crate::raft_node::RaftNode;
 
@@ -23,13 +23,7 @@ pub(crate) async fn open_store(proposer: Proposer) {
         wait_for_own_join(raft_node).await;
     }
     while raft_node.removal().is_none() {
-        let command = Command::OpenStore {
-            store: identity.store,
-            node: identity.node,
-            member: identity.member,
-            format_level_max: raft_node.config.format_level_max,
-            bucket: bucket_to_report(identity.store, raft_node.config.bucket, raft_node.state_file.format_level()),
-        };
+        let command = registration(&proposer);
         // Until a recovery is recorded, the stores of the lost siblings are still open.
         let meta = raft_node.local_view().and_then(|view| view.meta());
         let is_recovering = meta.ok().flatten().is_some_and(|meta| meta.incarnation < raft_node.incarnation.0);
@@ -62,9 +56,12 @@ pub(crate) async fn open_store(proposer: Proposer) {
 }
 
 /// The root store of a bucket names itself, so that the cluster can refuse a sibling with a disk. That must not hold up
-/// the command at an older format level, because the level rises only once this command reports the upgrade.
-fn bucket_to_report(store: StoreId, bucket: Option<StoreId>, format_level: u32) -> Option<StoreId> {
-    bucket.filter(|root| *root != store || format_level >= state::SHARED_BUCKET_LEVEL)
+/// the command in old data, because the level rises only once this command reports the upgrade.
+fn registration(proposer: &Proposer) -> Command {
+    let Identity { store, node, member, .. } = proposer.raft_node.identity;
+    let Config { format_level_max, bucket, .. } = proposer.raft_node.config;
+    let open = |bucket| Command::OpenStore { store, node, member, format_level_max, bucket };
+    open(bucket.filter(|root| *root != store || proposer.is_permitted(&open(bucket))))
 }
 
 /// True if the node cannot store blobs until the operator acts.
@@ -96,19 +93,5 @@ async fn wait_for_local_apply(raft_node: &RaftNode, index: Revision) {
             applied = raft_node.applied().0,
             "waiting for the blob store registration to be applied locally"
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn root_store_names_its_bucket_once_the_format_level_allows() {
-        let [root, other] = [1, 2].map(|byte| StoreId([byte; 16]));
-        let level = state::SHARED_BUCKET_LEVEL;
-        assert_eq!(bucket_to_report(root, Some(root), level), Some(root));
-        assert_eq!(bucket_to_report(root, Some(root), level - 1), None);
-        assert_eq!(bucket_to_report(other, Some(root), level - 1), Some(root), "a shared bucket is never a disk");
     }
 }

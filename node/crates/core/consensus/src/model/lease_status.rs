@@ -33,7 +33,7 @@ pub enum LeaseState {
     Unreachable,
     /// Its log is behind.
     Lagging,
-    /// The leader grants no leases, because of its `reads.lease` setting or the format level.
+    /// The leader grants no leases, because of its `reads.lease` setting.
     Disabled,
     /// It gets a lease once an election or a membership change has completed.
     Pending,

@@ -78,11 +78,6 @@ impl LeaderLink {
         self.failures = if is_answered { 0 } else { self.failures.saturating_add(1) };
         self.silent_leader = (!is_answered).then_some(leader);
     }
-
-    /// A leader of an older release hands over once a majority reports it.
-    pub(crate) fn reported_leader(self) -> Option<NodeId> {
-        self.silent_leader.filter(|_| self.failures >= 2)
-    }
 }
 
 /// The regions that must persist a write.

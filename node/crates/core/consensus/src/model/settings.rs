@@ -64,7 +64,7 @@ pub struct Config {
     pub bucket: Option<StoreId>,
     /// For a join, the blob store that is already on the disk.
     pub existing_store: Option<StoreId>,
-    /// The highest supported format level, normally `state::FORMAT_LEVEL`. Tests lower it to simulate older releases.
+    /// The highest format level that the node agrees to, from `state::FORMAT_LEVEL_MIN` to `state::FORMAT_LEVEL`.
     pub format_level_max: u32,
     /// Connects to peers through a simulated network.
     #[cfg(feature = "simulated")]

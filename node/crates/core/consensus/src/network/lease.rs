@@ -69,10 +69,9 @@ pub(crate) struct VoteLease {
 }
 
 impl VoteLease {
-    /// Reads the lease from a heartbeat reply. If the reply has no duration, assumes the shortest of any profile.
+    /// Reads the lease from a heartbeat reply.
     pub(crate) fn from_reply(sent: ClockReading, vote_lease_ms: u64, local_timing: &Timing) -> Self {
-        let stated =
-            if vote_lease_ms == 0 { Timing::ELECTION_MAX_SHORTEST } else { Duration::from_millis(vote_lease_ms) };
+        let stated = Duration::from_millis(vote_lease_ms);
         VoteLease { sent, duration: if is_active(Bug::AssumeOwnTiming) { local_timing.election_max } else { stated } }
     }
 
@@ -169,7 +168,7 @@ mod tests {
     fn lease_duration_comes_from_voters() {
         let wan = Timing::from_config(&Config::for_tests(Profile::Wan));
         let (start, three) = (ClockReading::now(), [&[1, 2, 3][..]]);
-        for (vote_lease_ms, lease_ms) in [(800, 400), (4_000, 2_000), (0, 400)] {
+        for (vote_lease_ms, lease_ms) in [(800, 400), (4_000, 2_000)] {
             let mut lease = LeaderLease::default();
             lease.record(leader(5), NodeId(2), VoteLease::from_reply(start, vote_lease_ms, &wan));
             assert!(is_valid(&lease, 5, &three, start.after(lease_ms - 1, lease_ms - 1)), "{vote_lease_ms}");

@@ -27,6 +27,7 @@ use super::correlation;
 use super::lease::{ClockReading, LeaderLease, VoteLease};
 use super::observations::Observations;
 use super::read_lease::ReadLeases;
+use super::release::{CheckedDialer, LEVEL_HEADER, PeerReleases, Release};
 use crate::model::{ChannelClass, Profile, Timing};
 use crate::raft::types::LeaderId;
 
@@ -62,6 +63,7 @@ struct Inner {
     connectivity: Mutex<Connectivity>,
     leader_lease: Mutex<LeaderLease>,
     read_leases: Arc<ReadLeases>,
+    releases: Arc<PeerReleases>,
     campaign_backoff: Mutex<CampaignBackoff>,
     leader_lacks_quorum: AtomicBool,
     purge_index: watch::Sender<u64>,
@@ -126,6 +128,7 @@ impl Peers {
             connectivity: Mutex::default(),
             leader_lease: Mutex::default(),
             read_leases: Arc::default(),
+            releases: Arc::default(),
             campaign_backoff: Mutex::default(),
             leader_lacks_quorum: AtomicBool::new(false),
             purge_index: watch::Sender::new(0),
@@ -177,7 +180,10 @@ impl Peers {
             ChannelClass::Probe(mtu) => mtu,
             _ => self.mtu(node).into_iter().chain(class.is_for_raft().then_some(SAFE_MTU)).min(),
         };
-        let open = |dialer: PeerDialer| endpoint.connect_with_connector_lazy(dialer.counted_in(sockets).with_mtu(mtu));
+        let open = |dialer: PeerDialer| {
+            let dialer = dialer.counted_in(sockets).with_mtu(mtu);
+            endpoint.connect_with_connector_lazy(CheckedDialer { dialer, node, releases: self.0.releases.clone() })
+        };
         let Some(keys) = self.keys() else { return open(PeerDialer::plaintext()) };
         let client = match state.keys.get(&node) {
             Some(pinned_keys) => keys.client().pinned(pinned_keys.clone()),
@@ -186,6 +192,10 @@ impl Peers {
         };
         let client = if class.is_for_raft() { client } else { client.for_transfers() };
         open(client.dialer(Some(NodeName { node, ..keys.name() })))
+    }
+
+    pub(crate) fn releases(&self) -> &PeerReleases {
+        &self.0.releases
     }
 
     /// Take no other lock while holding this one.
@@ -290,8 +300,8 @@ impl Peers {
         if state.retired && class != ChannelClass::Forward {
             return None;
         }
-        let detour =
-            if class == ChannelClass::Forward { self.connectivity().detours(node).first().copied() } else { None };
+        let may_detour = class == ChannelClass::Forward && self.releases().get(node) != Some(Release::TooOld);
+        let detour = if may_detour { self.connectivity().detours(node).first().copied() } else { None };
         let hop = detour.unwrap_or(node);
         let address = self.0.via.get(&hop).or(state.learned_addresses.get(&hop)).or(state.addresses.get(&hop))?.clone();
         if let Some((cached_address, channel)) = state.channels.get(&(node, class))
@@ -407,13 +417,14 @@ impl Peers {
     }
 }
 
-/// Adds the cluster header, the request id and the trace context.
+/// Adds the cluster header, the format level, the request id and the trace context.
 #[derive(Clone)]
 pub(crate) struct ClusterHeader(AsciiMetadataValue);
 
 impl Interceptor for ClusterHeader {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
         request.metadata_mut().insert(CLUSTER_HEADER, self.0.clone());
+        request.metadata_mut().insert(LEVEL_HEADER, state::FORMAT_LEVEL.into());
         correlation::add_request_context(request.metadata_mut());
         Ok(request)
     }

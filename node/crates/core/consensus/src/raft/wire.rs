@@ -283,7 +283,7 @@ mod tests {
         assert!(golden[2].starts_with("0a060803100218091a"), "{}", golden[2]);
     }
 
-    /// An empty hint describes an empty log, and no hint an older release.
+    /// An empty hint describes an empty log, so it must differ from no hint.
     #[test]
     fn conflict_hints_round_trip() {
         let log_id = LogId::new(LeaderId { term: 5, node_id: 2 }, 9);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn transfer_vote_names_its_leader_and_keeps_the_flag_for_older_voters() {
+    fn transfer_vote_names_its_leader_and_sets_the_flag() {
         let from = Some(Vote::new_committed(5, 1));
         let request = VoteRequest { vote: Vote::new(6, 2), last_log_id: None, leadership_transfer_from: from };
         let wire = vote_request_to_wire(&request);

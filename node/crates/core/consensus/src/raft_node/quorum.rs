@@ -225,6 +225,9 @@ impl QuorumTracker {
         if self.context.state_file.is_suspended() {
             return self.context.describe_corruption();
         }
+        if let Some(refused) = self.context.describe_refused_peers() {
+            return refused;
+        }
         if self.is_cut_off_from_leader() && !self.context.has_stopped() && self.disks.write_blocking_fault().is_none() {
             return format!("the link between {} and the leader is broken", self.context.own_member());
         }

@@ -9,7 +9,7 @@ use domain::{InvitationId, JoinAttemptId, KeyId, MemberId, MemberName, NodeId, R
 use identity::{InitialPeer, Keys, contains_key};
 use proto::raft as pb;
 use state::outcome::{InvalidCommand, Refusal};
-use state::{Command, Outcome, View, rows, view};
+use state::{Command, FORMAT_LEVEL_MIN, Outcome, View, rows, view};
 use tls::{Caller, PublicKey, verify_token_proof};
 use tonic::{Request, Response, Status};
 
@@ -18,6 +18,7 @@ use crate::model::{AppliedProposal, Origin, ProposeError, ReadConsistency, ReadE
 use crate::network::join_protocol::{
     AdmitReply, AdmitRequest, IssuedCredentials, JoinService, NodeStatusReply, NodeStatusRequest,
 };
+use crate::network::release::{NOT_A_JOIN, TOO_OLD, UPGRADE_ADVICE};
 use crate::removal;
 
 /// Size limit of a join request, which any host that reaches the peer port can send.
@@ -129,6 +130,15 @@ impl Service {
     }
 }
 
+/// A join request does not show whether its level is that of the program or a configured limit.
+fn describe_low_level(supported: u32) -> String {
+    format!(
+        "the joining node supports only format level {supported}, but needs {FORMAT_LEVEL_MIN}. Remove its \
+         raft.format_level_max. Without that key, it {TOO_OLD}: install this release on it. If the cluster has such \
+         nodes too, {UPGRADE_ADVICE}"
+    )
+}
+
 #[boxed]
 impl JoinService for Service {
     async fn mint(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitReply>, Status> {
@@ -142,7 +152,7 @@ impl JoinService for Service {
         let Command::AdmitNode { mut node, replace, format_level_max, join_attempt: attempt, witness, .. } =
             proposal.command
         else {
-            return Err(invalid("the proposal is not a join command".to_owned()));
+            return Err(invalid(NOT_A_JOIN.to_owned()));
         };
         // Reject control characters, because these values appear in tables and logs.
         if !node.peer_address.bytes().chain(node.public_url.bytes()).all(|byte| byte.is_ascii_graphic()) {
@@ -161,17 +171,20 @@ impl JoinService for Service {
             Some((_, holder)) => self.authorize_join(&invitation, attempt, holder.id()).await?,
             None => None,
         };
+        let refusal = |refused| AdmitReply { refused, ..AdmitReply::default() };
+        if format_level_max < FORMAT_LEVEL_MIN {
+            return Ok(Response::new(refusal(describe_low_level(format_level_max))));
+        }
         if let Ok(store) = store.as_ref().try_into().map(StoreId)
             && let Some(refused) =
                 self.check_store(store, &node.member).await.map_err(|error| Status::unavailable(error.to_string()))?
         {
-            return Ok(Response::new(AdmitReply { refused, ..AdmitReply::default() }));
+            return Ok(Response::new(refusal(refused)));
         }
         let command =
             Command::AdmitNode { node, replace, format_level_max, join_attempt: attempt, witness, token: invitation };
         // Any node can propose this. A retried join gets the same ids.
         let proposed = self.proposer.propose(Origin::new("join"), command).await;
-        let refusal = |refused| AdmitReply { refused, ..AdmitReply::default() };
         Ok(Response::new(match proposed {
             Ok(AppliedProposal { outcome: Outcome::NodeAdmitted { node, member }, revision }) => {
                 let reply = self.admission_reply(node, member, revision).await.and_then(|reply| {

@@ -18,6 +18,7 @@ use runtime::clock;
 use state::Command;
 use tonic::{Request, Response, Status};
 
+use super::release_check::ReleaseCheck;
 use super::{Service, snapshot};
 use crate::model::{DiskFault, LogRequirement, Origin, Reachability};
 use crate::network::responses::{ProposeAttempt, ReadIndexError, RecordedHash, VoterStatus};
@@ -34,6 +35,15 @@ impl Service {
     fn check_vote_lease(&self, candidate: u64) -> Result<impl Send + '_, Status> {
         let permit = self.raft_node.vote_lease.permit_vote(NodeId(candidate));
         permit.ok_or_else(|| Status::unavailable("this node cannot vote until its vote lease expires"))
+    }
+
+    /// Refuses a candidate or leader whose release may be too old. `vote` names it.
+    async fn check_release(&self, release_check: ReleaseCheck, vote: Option<pb::Vote>) -> Result<(), Status> {
+        if self.raft_node.peers.releases().is_checking() {
+            // That poll connects to each peer, and so finds its release.
+            self.raft_node.rollback_guard.wait_for_first_poll().await;
+        }
+        release_check.require_supported(&self.raft_node, NodeId(vote.unwrap_or_default().node))
     }
 
     /// Refuses to vote if this node or the candidate was rolled back.
@@ -68,13 +78,6 @@ impl Service {
     }
 }
 
-/// The leader that started a transfer, if the candidate runs an older release and does not name it. It cannot be a
-/// leader in the candidate's term or a later one.
-fn assumed_transfer_source(accepted: Vote, candidate: &Vote) -> Option<Vote> {
-    let is_newer_leader = accepted.is_committed() && accepted.leader_id.term >= candidate.leader_id.term;
-    (!is_newer_leader).then_some(accepted)
-}
-
 type Replies = Pin<Box<dyn Stream<Item = Result<pb::AppendReply, Status>> + Send>>;
 
 /// How long a key exchange waits for this node to reach the sender's revision.
@@ -90,6 +93,7 @@ impl Metadata for Service {
         if self.raft_node.outdated().is_some_and(|outdated| !outdated.can_catch_up()) {
             return Err(super::outdated());
         }
+        let release_check = ReleaseCheck::of(&request);
         let follower = self.raft_node.clone();
         let (raft_node, free_space) = (self.raft_node.clone(), self.raft_node.log.free_space.clone());
         // All requests on a stream come from the same leader.
@@ -103,6 +107,7 @@ impl Metadata for Service {
                     |error| tracing::warn!(code = "malformed_append_request", %error, "malformed append request"),
                 )
                 .ok()?;
+            release_check.require_supported(&follower, NodeId(request.vote.leader_id.node_id)).ok()?;
             sender.store(request.vote.leader_id.node_id, Ordering::Relaxed);
             let ids = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
             follower.rollback_guard.should_follow(request.vote.leader_id, ids).then_some(request)
@@ -126,6 +131,7 @@ impl Metadata for Service {
     async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::HeartbeatReply>, Status> {
         self.ensure_free_space()?;
         let pb::AppendRequest { leader_lacks_quorum, read_lease, .. } = *request.get_ref();
+        self.check_release(ReleaseCheck::of(&request), request.get_ref().vote).await?;
         let request = wire::append_from_wire(request.into_inner())?;
         self.raft_node.rollback_guard.wait_for_first_poll().await;
         if !self.raft_node.rollback_guard.should_follow(request.vote.leader_id, request.leader_commit) {
@@ -159,13 +165,10 @@ impl Metadata for Service {
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.ensure_free_space()?;
+        self.check_release(ReleaseCheck::of(&request), request.get_ref().vote).await?;
         self.check_rollback(*request.get_ref()).await?;
-        let is_transfer = request.get_ref().leadership_transfer;
-        let mut request = wire::vote_request_from_wire(request.into_inner())?;
+        let request = wire::vote_request_from_wire(request.into_inner())?;
         let accepted = self.accepted_vote();
-        if is_transfer && request.leadership_transfer_from.is_none() {
-            request.leadership_transfer_from = assumed_transfer_source(accepted, &request.vote);
-        }
         let candidate = request.vote.leader_id;
         // A transfer overrides only the lease of the leader that started it. Another one may rely on this node's.
         let is_authorized = request.leadership_transfer_from == Some(accepted);
@@ -178,6 +181,7 @@ impl Metadata for Service {
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.ensure_free_space()?;
+        self.check_release(ReleaseCheck::of(&request), request.get_ref().vote).await?;
         self.check_rollback(*request.get_ref()).await?;
         let request = wire::vote_request_from_wire(request.into_inner())?;
         self.check_vote_lease(request.vote.leader_id.node_id)?;
@@ -189,6 +193,7 @@ impl Metadata for Service {
         &self,
         request: Request<pb::TransferRequest>,
     ) -> Result<Response<pb::TransferReply>, Status> {
+        self.check_release(ReleaseCheck::of(&request), request.get_ref().from_leader).await?;
         let pb::TransferRequest { from_leader, to, last, read_leases } = request.into_inner();
         let is_unfit =
             self.raft_node.is_diverged() || self.raft_node.is_awaiting_repair() || self.raft_node.is_outdated();
@@ -200,8 +205,8 @@ impl Metadata for Service {
             return Ok(Response::new(pb::TransferReply { refused: refused.to_owned() }));
         }
         let from = from_leader.map(wire::vote_from_wire).ok_or_else(|| Status::invalid_argument("vote is missing"))?;
-        // A leader of an earlier release sends no handover, and there are no leases to wait for.
-        self.raft_node.peers.read_leases().receive_handover(from.leader_id, read_leases.unwrap_or_default());
+        let handover = read_leases.ok_or_else(|| Status::invalid_argument("read leases are missing"))?;
+        self.raft_node.peers.read_leases().receive_handover(from.leader_id, handover);
         let request = TransferLeaderRequest::new(from, to, last.map(wire::log_id_from_wire));
         let accepted = self.raft_node.raft.handle_transfer_leader(request).await.map_err(fatal)?;
         let refused = accepted.err().map(|error| error.to_string()).unwrap_or_default();
@@ -210,6 +215,7 @@ impl Metadata for Service {
 
     async fn offer_snapshot(&self, request: Request<pb::SnapshotHead>) -> Result<Response<pb::SnapshotOffset>, Status> {
         self.ensure_free_space()?;
+        self.check_release(ReleaseCheck::of(&request), request.get_ref().vote).await?;
         let offset = snapshot::handle_offer(&self.raft_node, request.into_inner()).await?;
         Ok(Response::new(pb::SnapshotOffset { offset }))
     }
@@ -250,7 +256,7 @@ impl Metadata for Service {
             return Err(Status::failed_precondition("the node is still running at its current address"));
         }
         self.raft_node.client_writes.record(&decoded);
-        let result = match self.proposer.submit(proposal, &decoded.command).await {
+        let result = match self.proposer.submit(proposal, &decoded).await {
             ProposeAttempt::Applied { index, revision, outcome } => Wire::Applied(pb::Applied {
                 index: index.0,
                 revision: revision.0,
@@ -297,6 +303,7 @@ impl Metadata for Service {
     }
 
     async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingReply>, Status> {
+        ReleaseCheck::of(&request).refuse_too_old(&self.raft_node, NodeId(request.get_ref().node))?;
         let request = request.into_inner();
         if request.target != 0 {
             let reply = peer_watch::pass_on_ping(&self.raft_node, request).await;
@@ -321,12 +328,12 @@ impl Metadata for Service {
             round_trips_us,
             links,
             padding: request.padding,
-            unreachable_leader: self.raft_node.quorum.leader_link.lock().reported_leader().map_or(0, |node| node.0),
             stands_aside: !step_down::is_fit_to_lead(&self.raft_node),
         }))
     }
 
     async fn gossip(&self, request: Request<pb::GossipRequest>) -> Result<Response<pb::GossipReply>, Status> {
+        ReleaseCheck::of(&request).refuse_too_old(&self.raft_node, NodeId(request.get_ref().node))?;
         let reply = gossip::answer(&self.raft_node, request.into_inner());
         reply.map(Response::new).ok_or_else(|| Status::failed_precondition("this process is refused as a clone"))
     }
@@ -343,6 +350,7 @@ impl Metadata for Service {
 
     async fn compare(&self, request: Request<pb::CompareRequest>) -> Result<Response<pb::CompareReply>, Status> {
         use pb::compare_reply::Result as Wire;
+        ReleaseCheck::of(&request).refuse_too_old(&self.raft_node, NodeId(request.get_ref().node))?;
         let pb::CompareRequest { node, index, hash } = request.into_inner();
         let hash = hash.as_ref().try_into().map_err(|_| Status::invalid_argument("hash is not 32 bytes"))?;
         let result = match divergence::handle_compare(&self.raft_node, NodeId(node), Revision(index), hash) {
@@ -361,21 +369,5 @@ impl Metadata for Service {
         let reply = local_entry
             .map(|(entry, committed)| pb::EntryReply { entry: Some(wire::entry_to_wire(&entry)), committed });
         Ok(Response::new(reply.unwrap_or_default()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// openraft orders the votes of one term by node id, so a late candidate could displace that term's leader.
-    #[test]
-    fn unnamed_transfer_is_void_once_newer_leader_exists() {
-        let candidate = Vote::new(6, 3);
-        let overrides_lease = |accepted| assumed_transfer_source(accepted, &candidate) == Some(accepted);
-        assert!(overrides_lease(Vote::new_committed(5, 1)), "the old leader started the transfer");
-        assert!(overrides_lease(Vote::new(6, 2)), "the new term has no leader yet");
-        assert!(!overrides_lease(Vote::new_committed(6, 2)));
-        assert!(!overrides_lease(Vote::new_committed(7, 1)));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use domain::injected::{Bug, is_active};
@@ -69,7 +69,7 @@ pub(crate) struct StateFile {
     pub(crate) requested_index: watch::Sender<u64>,
     pub(crate) verified_index: watch::Sender<u64>,
     /// The active format level, or 0 before the cluster is initialized.
-    format_level: AtomicU32,
+    format_level: watch::Sender<u32>,
     /// See [`StateFile::observe_last_tick`].
     tick_seen: Mutex<Option<(Revision, clock::Instant)>>,
     /// `None` until the state contains this node. It is in memory, so that requests need not read it.
@@ -103,7 +103,7 @@ impl StateFile {
         let removal = snapshot.get(LOCAL_TABLE, REMOVED).map_err(storage_error)?;
         let removal = removal.map(|raw| Removal::decode(&raw)).transpose().map_err(|error| storage_error(error.0))?;
         let view = View::new(snapshot, Revision(applied), Freshness::Local);
-        let format_level = AtomicU32::new(view.meta().map_err(storage_error)?.map_or(0, |meta| meta.format_level));
+        let format_level = watch::Sender::new(view.meta().map_err(storage_error)?.map_or(0, |meta| meta.format_level));
         let own_member = watch::Sender::new(read_own_member(&view, local_ids.0).ok().flatten());
         drop(view);
         let check_requested = Arc::default();
@@ -159,12 +159,16 @@ impl StateFile {
 
     /// The active format level, or 0 before the cluster is initialized.
     pub(crate) fn format_level(&self) -> u32 {
-        self.format_level.load(Ordering::Acquire)
+        *self.format_level.borrow()
+    }
+
+    pub(crate) fn watch_format_level(&self) -> watch::Receiver<u32> {
+        self.format_level.subscribe()
     }
 
     pub(super) fn refresh_format_level(&self) -> io::Result<()> {
         let meta = self.view(Freshness::Local).and_then(|view| view.meta()).map_err(storage_error)?;
-        self.format_level.store(meta.map_or(0, |meta| meta.format_level), Ordering::Release);
+        self.format_level.send_replace(meta.map_or(0, |meta| meta.format_level));
         Ok(())
     }
 

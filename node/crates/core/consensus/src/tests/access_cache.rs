@@ -11,28 +11,25 @@ use crate::tests::single_node::start_single_node;
 
 #[tokio::test]
 async fn credentials_expire_without_ticks() {
-    let (created, mut ttl_ms) = (clock::now(), 0);
+    const TTL: Duration = Duration::from_secs(100);
     let dir = tempfile::tempdir().expect("a folder");
     let (handle, _tasks) = start_single_node(dir.path(), |_| {}).await;
     let is_active = || handle.access().expect("state is readable").principal("ci").is_some();
-    // On a slow disk, a short TTL expires before the command commits.
-    let mut times_ms = [300, 1_000, 3_000, 6_000].into_iter();
-    while !is_active() {
-        ttl_ms = times_ms.next().expect("some TTL should outlast the commit");
-        let robot = SetPrincipal {
-            name: "ci".to_owned(),
-            credential: Some("sha256:00".to_owned()),
-            ttl_ms: Some(ttl_ms),
-            ..SetPrincipal::default()
-        };
-        handle.propose(Origin::system(), Command::Auth(AuthChange::SetPrincipal(robot))).await.expect("agreed");
-    }
-    let started = clock::now();
-    while is_active() {
-        assert!(started.elapsed() < Duration::from_secs(10), "the robot never expired");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    assert!(clock::elapsed_ms(created) >= ttl_ms, "the robot expired early");
+    let robot = SetPrincipal {
+        name: "ci".to_owned(),
+        credential: Some("sha256:00".to_owned()),
+        ttl_ms: Some(TTL.as_secs() * 1000),
+        ..SetPrincipal::default()
+    };
+    let requested = clock::now();
+    handle.propose(Origin::system(), Command::Auth(AuthChange::SetPrincipal(robot))).await.expect("agreed");
+    let _no_ticks = handle.proposer().tick_mark.lock().await;
+    tokio::time::pause();
+    let commit_time = requested.elapsed();
+    tokio::time::advance(TTL - commit_time - Duration::from_millis(1)).await;
+    assert!(is_active(), "the robot expired early");
+    tokio::time::advance(2 * commit_time + Duration::from_secs(1)).await;
+    assert!(!is_active(), "the robot never expired");
 }
 
 #[tokio::test]

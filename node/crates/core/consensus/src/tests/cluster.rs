@@ -24,9 +24,10 @@ use state::view::Freshness;
 use state::{Command, wire};
 use tokio::task::JoinSet;
 
+use crate::tests::single_node::start_single_node;
 use crate::tests::support::network::{PeerClient, ProposeResponse, vote_request};
-use crate::tests::support::{TIMEOUT, TestNode, cluster, leader, origin, until};
-use crate::{AppliedProposal, DivergenceStatus, ReadConsistency, ReadError, TransferError};
+use crate::tests::support::{TIMEOUT, TestNode, change_timing, cluster, leader, origin, until};
+use crate::{AppliedProposal, DivergenceStatus, Origin, ProposeError, ReadConsistency, ReadError, TransferError};
 
 fn put(number: u64, tag: &str, body: usize) -> Command {
     let mut raw = [0; 32];
@@ -57,6 +58,16 @@ async fn write(node: &TestNode, command: Command) -> AppliedProposal {
     })
     .await;
     done.expect("acknowledged above")
+}
+
+/// Proposes a write that must fail however long it waits, and therefore does not let it wait.
+async fn refused_write(node: &TestNode, origin: Origin) -> ProposeError {
+    let handle = node.handle();
+    let usual = handle.timing().failover_wait;
+    change_timing(handle, |timing| timing.failover_wait = std::time::Duration::ZERO);
+    let refused = handle.propose(origin, put(900, "refused", 10)).await;
+    change_timing(handle, |timing| timing.failover_wait = usual);
+    refused.expect_err("writes are refused")
 }
 
 async fn read_tag(node: &TestNode, tag: &str) -> Option<Digest> {
@@ -108,10 +119,14 @@ async fn linearizable_read_sees_writes_from_other_nodes() {
 async fn leadership_transfers_to_named_node() {
     let root = tempfile::tempdir().unwrap();
     let nodes = cluster(root.path(), 3).await;
-    let old = leader(&nodes).await;
-    let to = nodes[(old + 1) % 3].handle().identity().node;
-    until("the transfer succeeds", async || nodes[old].handle().transfer_leadership(Some(to)).await == Ok(to)).await;
-    until("the target is the leader", async || nodes[(old + 1) % 3].handle().quorum().is_leader).await;
+    let mut old = 0;
+    until("the transfer succeeds, and its target leads", async || {
+        old = leader(&nodes).await;
+        let target = nodes[(old + 1) % 3].handle();
+        let to = target.identity().node;
+        nodes[old].handle().transfer_leadership(Some(to)).await == Ok(to) && target.quorum().is_leader
+    })
+    .await;
     write(&nodes[old], put(1, "latest", 10)).await;
 }
 
@@ -119,16 +134,21 @@ async fn leadership_transfers_to_named_node() {
 async fn impossible_transfer_returns_error() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;
-    let leading = leader(&nodes).await;
     let id = |at: usize| nodes[at % 3].handle().identity().node;
-    let (me, to) = (id(leading), id(leading + 2));
-    let follower = nodes[(leading + 1) % 3].handle();
-    let not_leader = Err(TransferError::NotLeader(Some(me)));
-    until("a follower reports the leader", async || follower.transfer_leadership(Some(to)).await == not_leader).await;
-    let unknown = NodeId(99);
-    let no_vote = Err(TransferError::NotVoter(unknown));
+    until("a follower reports the leader", async || {
+        let leading = leader(&nodes).await;
+        let refused = nodes[(leading + 1) % 3].handle().transfer_leadership(Some(id(leading + 2))).await;
+        refused == Err(TransferError::NotLeader(Some(id(leading))))
+    })
+    .await;
+    until("an unknown target is refused", async || {
+        let refused = nodes[leader(&nodes).await].handle().transfer_leadership(Some(NodeId(99))).await;
+        refused == Err(TransferError::NotVoter(NodeId(99)))
+    })
+    .await;
+    let leading = leader(&nodes).await;
+    let to = id(leading + 2);
     let handle = nodes[leading].handle().clone();
-    until("an unknown target is refused", async || handle.transfer_leadership(Some(unknown)).await == no_vote).await;
     for at in [leading + 1, leading + 2] {
         nodes[at % 3].stop().await;
     }
@@ -157,8 +177,7 @@ async fn quorum_wait_fails_fast_after_long_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposals_over_node_limit_wait() {
     let root = tempfile::tempdir().unwrap();
-    let nodes = cluster(root.path(), 1).await;
-    let handle = nodes[0].handle().clone();
+    let (handle, _tasks) = start_single_node(root.path(), |_| {}).await;
     let writes = (0..5_u64).map(|number| {
         let handle = handle.clone();
         async move { handle.propose(origin(), put(number, "latest", 4 * 1024 * 1024 - 1024)).await }
@@ -435,7 +454,7 @@ async fn assert_out_of_service(node: &TestNode, majority: &[&TestNode]) {
         assert!(refused.contains(&remedy), "{refused}");
     }
     assert!(!handle.quorum().has_quorum, "a diverged node must not report quorum");
-    let error = handle.propose(origin(), put(900, "refused", 10)).await.expect_err("writes are refused");
+    let error = refused_write(node, origin()).await;
     assert!(error.is_retryable() && error.has_no_side_effects(), "{error}");
     assert!(error.to_string().contains("join --replace"), "{error}");
 }

@@ -7,6 +7,7 @@ use runtime::Tasks;
 use state::command::NewNode;
 
 use crate::bootstrap::FormatStore;
+use crate::tests::support::{TIMEOUT, change_timing};
 use crate::{Config, Handle, Profile};
 
 /// The only member of `paris`.
@@ -25,6 +26,8 @@ pub(crate) fn first_node(config: &Config) -> NewNode {
 }
 
 /// Starts a single-node cluster in `dir`. `configure` can override the default settings.
+///
+/// The node waits long for its disk and its own election, so that a busy machine fails no write.
 pub(crate) async fn start_single_node(dir: &std::path::Path, configure: impl FnOnce(&mut Config)) -> (Handle, Tasks) {
     let mut config = Config {
         data: dir.join("data"),
@@ -35,7 +38,7 @@ pub(crate) async fn start_single_node(dir: &std::path::Path, configure: impl FnO
         leader_placement_window: Duration::from_secs(60),
         snapshot_every: 10_000,
         log_bytes_max: 64 << 20,
-        store_incarnation: 0,
+        failover_wait_ms_max: Some(30_000),
         ..Config::for_tests(Profile::Lan)
     };
     configure(&mut config);
@@ -43,6 +46,7 @@ pub(crate) async fn start_single_node(dir: &std::path::Path, configure: impl FnO
     let tasks = Tasks::new();
     let format: FormatStore = Box::new(|_, _| Ok(StoreId([1; 16]).into()));
     let handle = Handle::init(config, node, Durability::Local, format, tasks.clone()).await.expect("init succeeds");
+    change_timing(&handle, |timing| timing.stall_timeout = TIMEOUT);
     handle.writes.wait_for_claim().await;
     (handle, tasks)
 }

@@ -1,21 +1,25 @@
 //! Runs test clusters in one process, with real files and loopback connections.
 
 pub(crate) mod network;
+pub(crate) mod older_peer;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use domain::{Coordinates, Durability, MemberName, NodeId, RegionName, StorageKind, StoreId};
+use domain::{
+    Coordinates, Durability, MemberId, MemberName, NodeId, RegionName, RequestId, Revision, StorageKind, StoreId,
+};
 use futures_util::{Stream, TryStreamExt as _};
 use kv::database::Database;
 use runtime::{TaskKind, Tasks};
-use state::command::NewNode;
+use state::command::{Command, NewNode, Proposal, ProposalSource};
 use test_support::ports::Ports;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use crate::{Config, Handle, OpenOutcome, Origin, Profile};
+use crate::bootstrap::{self, FormatStore};
+use crate::{Config, Handle, Origin, Profile, Timing};
 
 /// Timeout for a condition that must eventually hold.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,7 +27,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Shutdown must finish within this time, even with an idle leader or without quorum.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A node that a test can stop and restart.
+/// Used unless `LONGSHORE_TEST_SEED` is set, so that every run makes the same choices.
+const DEFAULT_SEED: u64 = 10_007;
+
+/// A node that a test can stop and restart. Unlike [`Handle`], it accepts a low `format_level_max`, and then creates or
+/// keeps data of that level.
 pub(crate) struct TestNode {
     pub(crate) address: SocketAddr,
     pub(crate) region: String,
@@ -37,6 +45,35 @@ pub(crate) struct TestNode {
 
 pub(crate) fn origin() -> Origin {
     Origin::new("test")
+}
+
+/// A proposal of the first member.
+pub(crate) fn proposal(command: Command) -> Proposal {
+    Proposal {
+        request: RequestId::default(),
+        as_of: Revision(0),
+        wall_ms: 0,
+        actor: origin().actor,
+        member: MemberId(1),
+        source: ProposalSource::default(),
+        command,
+    }
+}
+
+/// Changes the timeouts of a running node. Raft's own timers keep their values.
+pub(crate) fn change_timing(handle: &Handle, change: impl FnOnce(&mut Timing)) {
+    let mut timing = handle.timing();
+    change(&mut timing);
+    handle.raft_node().peers.set_timing(timing);
+}
+
+/// Keeps a paused clock from skipping ahead while the test waits for real sockets or threads. Time moves again once the
+/// result is dropped, or after [`TIMEOUT`], so that a test which hangs runs into its timeouts.
+pub(crate) fn freeze_clock() -> std::sync::mpsc::Sender<()> {
+    let (guard, released) = std::sync::mpsc::channel();
+    // Tokio does not advance a paused clock while a blocking task runs.
+    drop(runtime::spawn_blocking(move || released.recv_timeout(TIMEOUT)));
+    guard
 }
 
 pub(crate) fn new_node(region: &str, address: SocketAddr) -> NewNode {
@@ -58,7 +95,7 @@ async fn bind(address: &str) -> TcpListener {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(error) if runtime::clock::now() > deadline => panic!("{address} cannot be bound: {error}"),
-            Err(_) => tokio::task::yield_now().await,
+            Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
 }
@@ -127,23 +164,31 @@ impl TestNode {
         self.running = Some((handle, tasks));
     }
 
+    fn format(&self) -> FormatStore {
+        let store = self.store();
+        Box::new(move |_, _| Ok(store.into()))
+    }
+
     pub(crate) async fn init(&mut self, listener: TcpListener, durability: Durability) {
         let tasks = Tasks::new();
-        let store = self.store();
-        let node = self.new_node();
-        let format = Box::new(move |_, _| Ok(store.into()));
-        let handle = Handle::init(self.config.clone(), node, durability, format, tasks.clone()).await.unwrap();
-        self.serve(handle, tasks, listener);
+        let running = bootstrap::init(self.config.clone(), self.new_node(), durability, self.format(), tasks.clone());
+        self.serve(running.await.unwrap().into(), tasks, listener);
     }
 
     pub(crate) async fn join(&mut self, listener: TcpListener, peer: SocketAddr, replace: Option<NodeId>) {
         let tasks = Tasks::new();
-        let store = self.store();
-        let node = self.new_node();
-        let format = Box::new(move |_, _| Ok(store.into()));
-        let joining = Handle::join(self.config.clone(), peer.to_string(), node, replace, format, tasks.clone());
-        let handle = joining.await.unwrap();
-        self.serve(handle, tasks, listener);
+        let mut joined = None;
+        until("the peer admits the node", async || {
+            let (config, node) = (self.config.clone(), self.new_node());
+            match Handle::join(config, peer.to_string(), node, replace, self.format(), tasks.clone()).await {
+                Ok(handle) => joined = Some(handle),
+                // An election can outlast one attempt on a busy machine.
+                Err(error) => assert!(matches!(error, bootstrap::Error::Unavailable { .. }), "{error}"),
+            }
+            joined.is_some()
+        })
+        .await;
+        self.serve(joined.expect("admitted above"), tasks, listener);
     }
 
     /// Joins again with the same address and blob store.
@@ -160,14 +205,13 @@ impl TestNode {
         // The previous run holds the file locks until its last connection closes.
         let deadline = runtime::clock::now() + TIMEOUT;
         let opened = loop {
-            match Handle::open(self.config.clone(), Some(self.store().into()), tasks.clone()).await {
+            match bootstrap::open(self.config.clone(), Some(self.store().into()), tasks.clone()).await {
                 Ok(opened) => break opened,
                 Err(error) if runtime::clock::now() > deadline => panic!("the node failed to start: {error}"),
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         };
-        let OpenOutcome::Member(handle) = opened else { panic!("the node is not initialized") };
-        self.serve(handle, tasks, listener);
+        self.serve(opened.expect("the node is initialized").into(), tasks, listener);
     }
 
     /// Stops the node, and waits until its tasks have exited and its files are unlocked.
@@ -196,7 +240,7 @@ pub(crate) fn scaled(small: u64, full: u64) -> u64 {
 /// Picks a seed, and prints how to reproduce the run.
 pub(crate) fn seed(test: &str) -> u64 {
     let given = std::env::var("LONGSHORE_TEST_SEED").ok().and_then(|value| value.parse().ok());
-    let seed = given.unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = given.unwrap_or(DEFAULT_SEED);
     println!("{test}: seed {seed}; repeat with LONGSHORE_TEST_SEED={seed}");
     seed
 }

@@ -113,7 +113,7 @@ fn check_blob_entries(rows: &Rows<'_>) {
         let count = references.remove(&(repository.clone(), *digest)).unwrap_or(0);
         assert_eq!(entry.references, count, "references of entry {repository} {digest}");
         assert!(
-            !entry.is_hidden() || rows.0.is_level_active(crate::NAMESPACES_LEVEL).unwrap(),
+            !entry.is_hidden() || rows.0.is_level_active(crate::level::NAMESPACES_LEVEL).unwrap(),
             "entry {repository} {digest} is neither present nor referenced"
         );
         assert_eq!(
@@ -275,7 +275,7 @@ fn check_placements(rows: &Rows<'_>) {
 fn check_quotas(rows: &Rows<'_>) {
     let quotas: BTreeMap<String, QuotaRow> = rows.map(Space::Quotas);
     let (blob_entries, blobs) = (all_blob_entries(rows), all_blobs(rows));
-    let counts_all = rows.0.meta().unwrap().is_some_and(|meta| meta.format_level >= crate::SAFEGUARDS_LEVEL);
+    let counts_all = rows.0.meta().unwrap().is_some_and(|meta| meta.format_level >= crate::level::SAFEGUARDS_LEVEL);
     for (prefix, row) in quotas {
         let mut used = Usage::default();
         let is_below = |name: &RepositoryName| {

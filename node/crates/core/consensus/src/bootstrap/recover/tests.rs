@@ -10,7 +10,7 @@ async fn interrupted_recovery_blocks_start_and_can_resume() {
     let databases = loop {
         match lock_databases(&config) {
             Ok(databases) => break databases,
-            Err(_) => tokio::task::yield_now().await,
+            Err(_) => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
         }
     };
     let identity = identity_file::read(&config.data).expect("reads").expect("a member");

@@ -55,12 +55,10 @@ impl Suspension {
         self.remaining.map(|remaining| Progress { period: self.period, remaining })
     }
 
-    /// Continues the suspension of an earlier leader. That is no repeat, so the period stays. An older release states
-    /// no period.
+    /// Continues the suspension of an earlier leader. That is no repeat, so the period stays.
     pub(super) fn resume(&mut self, progress: Progress) {
         self.period = progress.period.clamp(PERIOD_MIN, PERIOD_MAX);
-        self.remaining =
-            Some(if progress.period.is_zero() { self.period } else { progress.remaining.min(self.period) });
+        self.remaining = Some(progress.remaining.min(self.period));
     }
 
     /// Records that the node stalled from `since` until `now`. Overlapping stalls count as one.

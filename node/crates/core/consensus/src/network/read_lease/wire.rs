@@ -5,9 +5,9 @@ use std::time::Duration;
 use domain::NodeId;
 use proto::raft as pb;
 
+use super::Grant;
 use super::succession::Handover;
 use super::suspension::Progress;
-use super::{Grant, LEASE_MAX};
 use crate::raft::wire::{log_id_from_wire, log_id_to_wire};
 
 pub(super) fn grant_to_wire(grant: Grant) -> pb::ReadLease {
@@ -53,15 +53,13 @@ pub(super) fn handover_to_wire(handover: Option<Handover>) -> pb::ReadLeaseHando
 }
 
 pub(super) fn handover_from_wire(wire: pb::ReadLeaseHandover) -> Option<Handover> {
-    let remaining = |node: u64| wire.remaining_ms.get(&node).map_or(LEASE_MAX, |ms| Duration::from_millis(*ms));
-    let progress = |node: u64| {
-        let pb::ReadLeaseSuspension { period_ms, remaining_ms } =
-            wire.suspensions.get(&node).copied().unwrap_or_default();
-        Progress { period: Duration::from_millis(period_ms), remaining: Duration::from_millis(remaining_ms) }
+    let progress = |suspension: &pb::ReadLeaseSuspension| Progress {
+        period: Duration::from_millis(suspension.period_ms),
+        remaining: Duration::from_millis(suspension.remaining_ms),
     };
     let handover = Handover {
-        holders: wire.holders.iter().map(|node| (NodeId(*node), remaining(*node))).collect(),
-        suspended: wire.suspended.iter().map(|node| (NodeId(*node), progress(*node))).collect(),
+        holders: wire.remaining_ms.iter().map(|(node, ms)| (NodeId(*node), Duration::from_millis(*ms))).collect(),
+        suspended: wire.suspensions.iter().map(|(node, suspension)| (NodeId(*node), progress(suspension))).collect(),
         released: wire.released.map(log_id_from_wire),
     };
     (!wire.holders_unknown).then_some(handover)
@@ -82,16 +80,5 @@ mod tests {
         };
         assert_eq!(handover_from_wire(handover_to_wire(Some(handover(700_001)))), Some(handover(701_000)));
         assert_eq!(handover_from_wire(handover_to_wire(None)), None);
-    }
-
-    #[test]
-    fn handover_of_an_older_release_implies_the_longest_lease() {
-        let wire = pb::ReadLeaseHandover { holders: vec![2], suspended: vec![3], ..pb::ReadLeaseHandover::default() };
-        let expected = Handover {
-            holders: [(NodeId(2), LEASE_MAX)].into(),
-            suspended: [(NodeId(3), Progress::default())].into(),
-            released: None,
-        };
-        assert_eq!(handover_from_wire(wire), Some(expected));
     }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use boxed::boxed;
@@ -23,6 +21,7 @@ use crate::model::{Config, Profile, Timing};
 use crate::network::appends::{APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX};
 use crate::network::peers::Peers;
 use crate::raft::types::{Entry, EntryData, LeaderId, LogId, TypeConfig, Vote};
+use crate::tests::support::freeze_clock;
 
 /// The number of appends that the mock peer collects before it replies.
 const BATCH_SIZE: usize = 3;
@@ -158,8 +157,9 @@ async fn start_mock(responds: bool) -> (NetworkFactory, openraft::impls::BasicNo
 }
 
 /// A peer that is slow to persist entries must still acknowledge heartbeats and grant its vote lease.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn heartbeats_do_not_wait_behind_appends() {
+    let _frozen = freeze_clock();
     let (mut factory, node, tasks) = start_mock(false).await;
     let mut peer = factory.new_heartbeat_client(2, &node).await;
     let leader = LeaderId { term: 1, node_id: 1 };
@@ -180,8 +180,9 @@ async fn heartbeats_do_not_wait_behind_appends() {
 }
 
 /// openraft retains every entry that an open stream may send, so a stalled stream would block the purge.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stream_that_blocks_purge_is_closed() {
+    let frozen = freeze_clock();
     let (mut peer, tasks) = connect_to_mock(false).await;
     let purge = peer.peers.purge_index().clone();
     let request = AppendEntriesRequest::<TypeConfig> {
@@ -193,7 +194,7 @@ async fn stream_that_blocks_purge_is_closed() {
     let input = futures_util::stream::iter([request]).chain(futures_util::stream::pending());
     let option = RPCOption::new(Duration::from_secs(1));
     let mut replies = peer.stream_append(Box::pin(input), option).await.expect("opens");
-    tokio::time::pause();
+    drop(frozen);
     purge.send_replace(7);
     let no_reply = tokio::time::timeout(Duration::from_secs(1), replies.next()).await;
     assert!(no_reply.is_err(), "purging replicated entries should not close the stream: {no_reply:?}");
@@ -205,8 +206,9 @@ async fn stream_that_blocks_purge_is_closed() {
     tasks.cancel();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_are_pipelined() {
+    let _frozen = freeze_clock();
     let (mut peer, tasks) = connect_to_mock(true).await;
     let request = |index| AppendEntriesRequest::<TypeConfig> {
         vote: Vote::new_committed(1, 1),
@@ -230,15 +232,15 @@ async fn appends_are_pipelined() {
 }
 
 /// A follower buffers unwritten entries in memory, so the leader must limit them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unacknowledged_bytes_are_bounded() {
     const ENTRY_BYTES: usize = 1024 * 1024;
+    let frozen = freeze_clock();
     let (mut peer, tasks) = connect_to_mock(false).await;
-    let sent_count = Arc::new(AtomicUsize::new(0));
+    let (counter, mut sent_count) = tokio::sync::watch::channel(0_usize);
     let body = bytes::Bytes::from(vec![7; ENTRY_BYTES]);
-    let counter = sent_count.clone();
     let input = futures_util::stream::iter(1..).map(move |index| {
-        counter.fetch_add(1, Ordering::Relaxed);
+        counter.send_modify(|count| *count += 1);
         let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         let payload = openraft::EntryPayload::Normal(EntryData(body.clone()));
         AppendEntriesRequest::<TypeConfig> {
@@ -250,18 +252,14 @@ async fn unacknowledged_bytes_are_bounded() {
     });
     let option = RPCOption::new(Duration::from_secs(1));
     let mut replies = peer.stream_append(Box::pin(input), option).await.expect("opens");
-    // Requests use real sockets. Time is paused only afterwards, to skip the timeout.
-    let sent = async {
-        while sent_count.load(Ordering::Relaxed) * ENTRY_BYTES < APPEND_BYTES_IN_FLIGHT_MAX {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
+    let sent =
+        async { drop(sent_count.wait_for(|count| count * ENTRY_BYTES >= APPEND_BYTES_IN_FLIGHT_MAX).await.unwrap()) };
     tokio::time::timeout(Duration::from_secs(60), sent).await.expect("requests are pipelined");
-    tokio::time::pause();
+    drop(frozen);
     // The stream fails with a reply timeout.
     let end = tokio::time::timeout(Duration::from_secs(60), replies.next()).await.expect("the stream times out");
     assert!(end.expect("an error item").is_err());
-    let sent_count = sent_count.load(Ordering::Relaxed);
+    let sent_count = *sent_count.borrow();
     assert!(sent_count < APPENDS_IN_FLIGHT_MAX / 2, "{sent_count} requests");
     assert!(sent_count * ENTRY_BYTES <= APPEND_BYTES_IN_FLIGHT_MAX, "{sent_count} MiB");
     tasks.cancel();

@@ -8,7 +8,7 @@ use state::Command;
 use state::view::Freshness;
 
 use super::{
-    compare_hashes, corrupt_row, inject_divergence, is_in_sync, make_leader, put, read_tag, tag_key,
+    compare_hashes, corrupt_row, inject_divergence, is_in_sync, make_leader, put, read_tag, refused_write, tag_key,
     wait_for_same_state, write,
 };
 use crate::bootstrap::record_panic;
@@ -131,18 +131,24 @@ async fn entry_that_needs_a_corrupt_page_is_applied_by_the_repair() {
     wait_for_same_state(&nodes).await;
 }
 
+/// Proposes a command that needs a corrupt page, and waits until the node has stopped applying.
+async fn suspend_applying(node: &TestNode, command: Command) {
+    let state_file = &node.handle().raft_node().state_file;
+    tokio::select! {
+        applied = write(node, command) => panic!("the command was applied at {}", applied.revision),
+        () = until("applying is suspended", async || state_file.is_suspended()) => {}
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sole_node_that_cannot_apply_refuses_writes_and_serves_intact_rows() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 1).await;
-    nodes[0].config.failover_wait_ms_max = Some(200);
     let delete = restart_with_corrupt_manifest(&mut nodes, 0).await;
     let handle = nodes[0].handle();
-    tokio::select! {
-        outcome = handle.propose(origin(), delete) => panic!("the deletion ended with {:?}", outcome.map(drop)),
-        () = until("applying is suspended", async || handle.raft_node().state_file.is_suspended()) => {}
-    }
-    let refused = handle.propose(origin(), put(10, "latest", 1000)).await.map(drop).unwrap_err();
+    suspend_applying(&nodes[0], delete).await;
+    until("the node has noticed", async || !handle.quorum().has_quorum).await;
+    let refused = refused_write(&nodes[0], origin()).await;
     assert!(
         matches!(&refused, ProposeError::Unavailable { detail } if detail.contains("restore a backup")),
         "{refused}"
@@ -158,11 +164,7 @@ async fn recover_refuses_to_skip_entries_that_need_a_corrupt_page() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 1).await;
     let delete = restart_with_corrupt_manifest(&mut nodes, 0).await;
-    let handle = nodes[0].handle();
-    tokio::select! {
-        outcome = handle.propose(origin(), delete) => panic!("the deletion ended with {:?}", outcome.map(drop)),
-        () = until("applying is suspended", async || handle.raft_node().state_file.is_suspended()) => {}
-    }
+    suspend_applying(&nodes[0], delete).await;
     nodes[0].stop().await;
     let refused = crate::bootstrap::recover(&nodes[0].config, &mut |_, _| Ok(())).unwrap_err().to_string();
     assert!(refused.contains("its log cannot be applied"), "{refused}");

@@ -8,7 +8,7 @@ use state::command::ConsensusChange;
 use state::rows::{MemberState, TimingSetting};
 
 use super::{make_leader, put, read_tag, write};
-use crate::tests::support::{TestNode, cluster, cluster_with, leader, until};
+use crate::tests::support::{TIMEOUT, TestNode, change_timing, cluster, cluster_with, leader, until};
 use crate::{LeaseState, Profile, TransferError};
 
 const LEADER: usize = 0;
@@ -131,8 +131,15 @@ async fn no_transfer_goes_to_a_node_that_has_just_failed() {
     let failed = id(&nodes[HOLDER]);
     nodes[HOLDER].stop().await;
     let handle = nodes[LEADER].handle();
+    change_timing(handle, |timing| timing.failover_wait = TIMEOUT);
     assert_eq!(handle.transfer_leadership(Some(failed)).await, Err(TransferError::Unreachable(failed)));
-    assert_eq!(handle.transfer_leadership(None).await, Ok(id(&nodes[SUCCESSOR])));
+    let mut chosen = None;
+    until("the other follower answers in time", async || {
+        chosen = Some(handle.transfer_leadership(None).await);
+        chosen != Some(Err(TransferError::NoCandidate))
+    })
+    .await;
+    assert_eq!(chosen, Some(Ok(id(&nodes[SUCCESSOR]))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,8 @@
 use domain::{RepositoryName, Tag};
 
 use super::{
-    assert_out_of_service, compare_hashes, inject_divergence, is_in_sync, make_leader, put, replace_node, write,
+    assert_out_of_service, compare_hashes, inject_divergence, is_in_sync, make_leader, put, refused_write,
+    replace_node, write,
 };
 use crate::tests::support::{TestNode, cluster_with, origin, until};
 use crate::{DivergenceStatus, ReadConsistency};
@@ -35,7 +36,7 @@ async fn divergence_without_majority_blocks_writes_but_not_pulls() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = diverged_cluster(root.path(), 3, &[1, 2], false).await;
     for node in &nodes {
-        let error = node.handle().propose(origin(), put(2, "refused", 10)).await.expect_err("writes are refused");
+        let error = refused_write(node, origin()).await;
         assert!(error.is_retryable() && error.has_no_side_effects(), "{error}");
         assert!(error.to_string().contains("no state has a majority"), "{error}");
         for consistency in [ReadConsistency::Local, ReadConsistency::Pull, ReadConsistency::Linearizable] {

@@ -7,7 +7,7 @@ use domain::{NodeId, RegionName, RepositoryName, StoreId, Tag};
 use state::Command;
 use state::rows::MemberState;
 
-use super::{put, wait_for_same_state, write};
+use super::{put, read_tag, wait_for_same_state, write};
 use crate::bootstrap::{self, RecoveryReport};
 use crate::tests::support::{TestNode, cluster, until};
 
@@ -20,7 +20,7 @@ pub(super) async fn offline<T>(mut work: impl FnMut() -> Result<T, bootstrap::Er
             Err(bootstrap::Error::Storage { detail }) => assert!(runtime::clock::now() < deadline, "{detail}"),
             Err(error) => panic!("{error}"),
         }
-        tokio::task::yield_now().await;
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }
 
@@ -29,7 +29,7 @@ fn revision(node: &TestNode) -> u64 {
 }
 
 /// Waits until the state marks all other nodes as removed.
-async fn wait_until_sole_member(node: &TestNode) {
+pub(super) async fn wait_until_sole_member(node: &TestNode) {
     let me = node.handle().identity().node;
     until("all other nodes are removed", async || {
         let nodes = node.handle().local_view().unwrap().nodes().unwrap();
@@ -100,7 +100,7 @@ pub(super) async fn back_up(node: &TestNode, path: &Path) -> u64 {
     backup.revision().0
 }
 
-fn restore(node: &TestNode, backup: &Path, region: &str) -> Result<RecoveryReport, bootstrap::Error> {
+pub(super) fn restore(node: &TestNode, backup: &Path, region: &str) -> Result<RecoveryReport, bootstrap::Error> {
     let store = node.store();
     let region = RegionName::parse(region).unwrap();
     bootstrap::restore(
@@ -119,6 +119,8 @@ async fn cluster_is_restored_from_backup() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;
     write(&nodes[0], put(1, "kept", 100)).await;
+    // A backup has only what its node has applied.
+    assert!(read_tag(&nodes[0], "kept").await.is_some());
     let backup = root.path().join("backup");
     let backed_up = back_up(&nodes[0], &backup).await;
     write(&nodes[0], put(2, "later", 100)).await;

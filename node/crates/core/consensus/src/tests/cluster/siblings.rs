@@ -12,9 +12,9 @@ use tokio::net::TcpListener;
 
 use super::leases::{await_lease_state, finish_backfill, id};
 use super::recover::{back_up, offline};
-use super::{make_leader, put, read_tag, write};
+use super::{make_leader, put, read_tag, wait_for_same_state, write};
 use crate::bootstrap::{self, FormatStore};
-use crate::tests::support::{TIMEOUT, TestNode, cluster, cluster_with, leader, until};
+use crate::tests::support::{TIMEOUT, TestNode, change_timing, cluster, leader, until};
 use crate::{Handle, LeaseState};
 
 /// `paris-2` is a member of `paris`.
@@ -48,6 +48,7 @@ async fn cluster_of(root: &Path, members: &[&str]) -> Vec<TestNode> {
 
 /// The error of a join that must not format its store.
 async fn refusal(node: &TestNode, new_node: NewNode, peer: &TestNode) -> String {
+    change_timing(peer.handle(), |timing| timing.failover_wait = TIMEOUT);
     let format: FormatStore = Box::new(|_, _| Err("the store must stay unformatted".to_owned()));
     match Handle::join(node.config.clone(), peer.address.to_string(), new_node, None, format, Tasks::new()).await {
         Err(bootstrap::Error::Refused { detail }) => detail,
@@ -139,14 +140,6 @@ async fn duplicate_name_and_other_storage_are_refused_before_anything_changes() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn named_member_cannot_join_below_its_format_level() {
-    let root = tempfile::tempdir().unwrap();
-    let nodes = cluster_with(root.path(), 1, |config| config.format_level_max = state::MEMBERS_LEVEL - 1).await;
-    let (joiner, _listener) = uninitialized(root.path(), "r1-2").await;
-    assert!(refusal(&joiner, joiner.new_node(), &nodes[0]).await.contains("upgrade every node"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_sibling_learns_that_it_has_siblings() {
     let root = tempfile::tempdir().unwrap();
     let nodes = cluster_of(root.path(), &["paris-1"]).await;
@@ -178,6 +171,7 @@ async fn merge_changes_the_region_of_a_running_node() {
 async fn recover_and_restore_keep_the_grouping() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster_of(root.path(), &["paris-1", "paris-2"]).await;
+    wait_for_same_state(&nodes).await;
     let backup = root.path().join("backup");
     back_up(&nodes[leader(&nodes).await], &backup).await;
     for node in &mut nodes {

@@ -26,9 +26,17 @@ async fn fix_round_trip(nodes: &[TestNode], round_trip_ms: u32) {
 async fn follower_with_old_lease(root: &std::path::Path) -> (TestNode, Instant) {
     let mut nodes = cluster_with(root, 2, |config| config.profile = Profile::Auto).await;
     fix_round_trip(&nodes, 500).await;
-    let leading = leader(&nodes).await;
-    let (raft_node, granted_at) = (nodes[leading].handle().raft_node().clone(), clock::now());
-    assert!(raft_node.leader_check.confirm(raft_node.leader_check.own_leader_id().unwrap()).await);
+    let mut leading = 0;
+    let mut granted_at = clock::now();
+    until("the follower answers a heartbeat", async || {
+        leading = leader(&nodes).await;
+        granted_at = clock::now();
+        let check = &nodes[leading].handle().raft_node().leader_check;
+        let Some(leader_id) = check.own_leader_id() else { return false };
+        check.confirm(leader_id).await
+    })
+    .await;
+    let raft_node = nodes[leading].handle().raft_node().clone();
     fix_round_trip(&nodes, 0).await;
     raft_node.retire().await;
     drop(raft_node);
@@ -49,9 +57,9 @@ async fn vote_lease_survives_shorter_timing() {
     assert!(granted_at.elapsed() >= LONG_LEASE, "voted after {:?}", granted_at.elapsed());
 }
 
-/// A request of node 9, to which `from` has transferred leadership. An older release does not name `from`.
-fn transfer_vote(from: Option<pb::Vote>) -> pb::VoteRequest {
-    pb::VoteRequest { leadership_transfer: true, transfer_from: from, ..vote_request(NodeId(9)) }
+/// A request of node 9, to which `from` has transferred leadership.
+fn transfer_vote(from: pb::Vote) -> pb::VoteRequest {
+    pb::VoteRequest { leadership_transfer: true, transfer_from: Some(from), ..vote_request(NodeId(9)) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,20 +67,17 @@ async fn vote_lease_survives_a_transfer_by_another_leader() {
     let root = tempfile::tempdir().unwrap();
     let (follower, granted_at) = follower_with_old_lease(root.path()).await;
     let client = PeerClient::for_node(&follower);
-    let request = transfer_vote(Some(pb::Vote { term: 1, node: 8, committed: true }));
+    let request = transfer_vote(pb::Vote { term: 1, node: 8, committed: true });
     until("the vote lease expires", async || client.votes(request).await == Some(true)).await;
     assert!(granted_at.elapsed() >= LONG_LEASE, "voted after {:?}", granted_at.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfer_overrides_the_lease_of_its_own_leader() {
-    for is_named in [true, false] {
-        let root = tempfile::tempdir().unwrap();
-        let (follower, _) = follower_with_old_lease(root.path()).await;
-        let leader = vote_to_wire(&follower.handle().raft_node().raft.metrics().borrow_watched().vote);
-        let granted = PeerClient::for_node(&follower).votes(transfer_vote(is_named.then_some(leader))).await;
-        assert_eq!(granted, Some(true), "named: {is_named}");
-    }
+    let root = tempfile::tempdir().unwrap();
+    let (follower, _) = follower_with_old_lease(root.path()).await;
+    let leader = vote_to_wire(&follower.handle().raft_node().raft.metrics().borrow_watched().vote);
+    assert_eq!(PeerClient::for_node(&follower).votes(transfer_vote(leader)).await, Some(true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use state::{Outcome, wire};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
-use super::TestNode;
+use super::{TIMEOUT, TestNode};
 
 /// After this time, a proposal's outcome counts as unknown.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,15 +54,22 @@ impl PeerClient {
     /// Sends a pre-vote for a later term. Returns whether it was granted, or `None` if the call failed.
     pub(crate) async fn would_vote_for(&self, candidate: NodeId) -> Option<bool> {
         let request = self.with_header(vote_request(candidate));
-        let reply = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.clone().pre_vote(request)).await.ok()?;
+        let reply = tokio::time::timeout(TIMEOUT, self.client.clone().pre_vote(request)).await.ok()?;
         reply.ok().map(|reply| reply.into_inner().granted)
     }
 
     /// The same for a real vote.
     pub(crate) async fn votes(&self, message: pb::VoteRequest) -> Option<bool> {
         let request = self.with_header(message);
-        let reply = tokio::time::timeout(RESPONSE_TIMEOUT, self.client.clone().vote(request)).await.ok()?;
+        let reply = tokio::time::timeout(TIMEOUT, self.client.clone().vote(request)).await.ok()?;
         reply.ok().map(|reply| reply.into_inner().granted)
+    }
+
+    /// Sends a heartbeat of a leader that has long been deposed. Like 853f3a62, it does not state its format level.
+    pub(crate) async fn stale_heartbeat(&self, leader: NodeId) -> Result<(), tonic::Status> {
+        let vote = Some(pb::Vote { term: 0, node: leader.0, committed: true });
+        let request = self.with_header(pb::AppendRequest { vote, ..pb::AppendRequest::default() });
+        self.client.clone().heartbeat(request).await.map(drop)
     }
 
     fn with_header<T>(&self, message: T) -> tonic::Request<T> {

@@ -376,7 +376,7 @@ impl CommandGenerator {
                 let mut deliveries = view.deliveries(&name).unwrap();
                 deliveries.progress.dead_lettered = vec![std::mem::replace(&mut deliveries.progress.cursor, newest)];
                 deliveries.progress.gaps +=
-                    u64::from(view.meta().unwrap().unwrap().format_level >= crate::WEBHOOK_GAPS_LEVEL);
+                    u64::from(view.meta().unwrap().unwrap().format_level >= crate::level::WEBHOOK_GAPS_LEVEL);
                 return EventsChange::Report(vec![DeliveryReport {
                     name,
                     fence: hook.map_or(Revision(1), |hook| hook.fence),

@@ -52,7 +52,7 @@ const RECORDINGS: [Recording; 19] = [
     recording!(20..=FORMAT_LEVEL, "level-20"),
 ];
 
-const RELEASED_LEVELS: [u32; 6] = [1, 9, 13, 14, 16, 18];
+const RELEASED_LEVELS: [u32; 7] = [1, 9, 13, 14, 16, 18, 20];
 
 /// Decodes a sequence of length-prefixed proposals.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {

@@ -180,7 +180,7 @@ fn new_member_inherits_only_the_flags_of_the_whole_region() {
 
 #[test]
 fn flag_of_a_plain_region_needs_no_new_format_level() {
-    let mut fixture = Fixture::three_regions_at(crate::MEMBERS_LEVEL - 1);
+    let mut fixture = Fixture::three_regions_at(crate::level::MEMBERS_LEVEL - 1);
     let region = fixture.view().region(A).unwrap().unwrap();
     fixture.run_ok(MemberFlag::Cordoned.for_region(&region, true));
     assert_eq!(last_audit(&fixture), "region.cordon a");

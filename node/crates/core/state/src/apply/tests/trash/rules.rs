@@ -86,7 +86,7 @@ fn team_trash_counts_once_until_it_is_purged() {
 
 #[test]
 fn team_trash_is_free_before_level_16() {
-    let mut fixture = Fixture::three_regions_at(crate::VERDICTS_LEVEL);
+    let mut fixture = Fixture::three_regions_at(crate::level::VERDICTS_LEVEL);
     extend_trash(&mut fixture);
     fixture.put_ok(put("r", 101, &[], &["v1"]));
     assert_eq!(fixture.trash_report(image(Delete, "v1")).period_ms, 2 * PERIOD_MS);
