@@ -112,11 +112,6 @@ impl Authorizer {
         if !access.is_login_required {
             return Err(Error::AccountsDisabled);
         }
-        if !self.registry.supports_self_service() {
-            return Err(Error::Unavailable(
-                "a node in the cluster runs an older release that does not support accounts",
-            ));
-        }
         let client = match self.authenticator.authenticate_basic(access, caller).await? {
             Some(client) => client,
             // The user may just have been created in another region.

@@ -107,7 +107,7 @@ impl Authorizer {
     ) -> Result<(Client, Arc<AccessControl>), Error> {
         let access = self.local_permissions().await?;
         if !access.is_login_required {
-            return Ok((self.unrestricted_client(), access));
+            return Ok((Client::Unrestricted, access));
         }
         match self.authorize_with(&access, caller, request).await {
             Ok(client) => Ok((client, access)),
@@ -148,10 +148,6 @@ impl Authorizer {
         Ok(access)
     }
 
-    pub(crate) fn unrestricted_client(&self) -> Client {
-        Client::Unrestricted { is_rechecked: self.registry.authorizes_on_apply() }
-    }
-
     /// Rechecks a read against the current permissions, because its response may come from a newer state than the
     /// `permissions` that authorized it. `name` is `None` for the catalog.
     pub fn is_still_allowed(
@@ -171,7 +167,7 @@ impl Authorizer {
         request: &AccessRequest<'_>,
     ) -> Result<Client, Error> {
         if !access.is_login_required {
-            return Ok(self.unrestricted_client());
+            return Ok(Client::Unrestricted);
         }
         let AccessRequest { required, name, continues_upload, .. } = *request;
         let scope = || match (required, name) {
@@ -228,7 +224,7 @@ impl Authorizer {
     /// Signs an upload id for this client, so that no other client can continue the upload.
     pub fn sign_upload_id(&self, client: &Client, id: &str) -> String {
         match client {
-            Client::Unrestricted { .. } => id.to_owned(),
+            Client::Unrestricted => id.to_owned(),
             Client::Anonymous(_) | Client::Network(_) => format!("{id}.{}", self.upload_signer.tag(&[id])),
             // The generation locks out a later account with the same name.
             Client::Authenticated { name, generation, .. } => {

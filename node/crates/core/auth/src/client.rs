@@ -12,11 +12,9 @@ use crate::bearer::BearerToken;
 
 #[derive(Clone, Debug)]
 pub enum Client {
-    /// Login is not required, according to local state.
-    Unrestricted {
-        /// `apply` rechecks this client's writes, because another region may just have enabled login.
-        is_rechecked: bool,
-    },
+    /// Login is not required, according to local state. `apply` rechecks this client's writes, because another region
+    /// may just have enabled login.
+    Unrestricted,
     /// Login is required, but the client has not logged in.
     Anonymous(Option<Arc<BearerToken>>),
     /// A pull that only a grant to the network of this address allows. No token carries such a grant elsewhere.
@@ -32,12 +30,12 @@ pub enum Client {
 
 impl Client {
     pub fn is_unrestricted(&self) -> bool {
-        matches!(self, Client::Unrestricted { .. })
+        matches!(self, Client::Unrestricted)
     }
 
     pub fn name(&self) -> Option<&str> {
         match self {
-            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) => None,
+            Client::Unrestricted | Client::Anonymous(_) | Client::Network(_) => None,
             Client::Authenticated { name, .. } => Some(name),
         }
     }
@@ -54,7 +52,7 @@ impl Client {
     /// The revision at which the secret that authenticated this client was set.
     pub fn generation(&self) -> Option<Revision> {
         match self {
-            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) => None,
+            Client::Unrestricted | Client::Anonymous(_) | Client::Network(_) => None,
             Client::Authenticated { generation, .. } => Some(*generation),
         }
     }
@@ -69,7 +67,7 @@ impl Client {
     ) -> bool {
         let is_live = match self {
             // If login has been enabled since, treat the client as anonymous.
-            Client::Unrestricted { .. } => name.is_some(),
+            Client::Unrestricted => name.is_some(),
             Client::Anonymous(_) | Client::Network(_) => true,
             // Security control: transfer-credential-recheck
             Client::Authenticated { name, generation, .. } => access.is_current(name, *generation),
@@ -97,18 +95,13 @@ impl Client {
 
     pub(crate) fn token(&self) -> Option<&BearerToken> {
         match self {
-            Client::Unrestricted { .. } | Client::Network(_) => None,
+            Client::Unrestricted | Client::Network(_) => None,
             Client::Anonymous(token) | Client::Authenticated { token, .. } => token.as_deref(),
         }
     }
 
     /// The actor recorded for this client's writes.
     pub fn actor(&self) -> String {
-        match self {
-            Client::Unrestricted { is_rechecked: false } => "anonymous".to_owned(),
-            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) | Client::Authenticated { .. } => {
-                state::access::client_actor(self.name().unwrap_or_default())
-            }
-        }
+        state::access::client_actor(self.name().unwrap_or_default())
     }
 }

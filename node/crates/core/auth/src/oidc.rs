@@ -125,7 +125,7 @@ impl OidcVerifier {
         if let Some(https) = self.private_clients.lock().get(ca_pem) {
             return Ok(https.clone());
         }
-        let pem = ca_pem.to_owned();
+        let pem = tls::repair_stored_pem(ca_pem);
         let client = runtime::spawn_blocking(move || Client::trusting_and_system(pem.as_bytes(), Protocol::Http1));
         let client = client.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let https = HttpsClient::new(client).with_forbidden_addresses(self.fetcher.is_forbidden);

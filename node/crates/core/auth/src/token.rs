@@ -67,7 +67,7 @@ impl Authorizer {
         let access = self.registry.access()?;
         let holder = match &client {
             Client::Authenticated { name, generation, .. } => Some((name.clone(), *generation)),
-            Client::Unrestricted { .. } | Client::Anonymous(_) | Client::Network(_) => None,
+            Client::Unrestricted | Client::Anonymous(_) | Client::Network(_) => None,
         };
         let refresh_token = holder
             .as_ref()

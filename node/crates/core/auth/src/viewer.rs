@@ -159,7 +159,7 @@ impl Authorizer {
     }
 
     fn anonymous_client(&self, access: &AccessControl) -> Client {
-        if access.is_login_required { Client::Anonymous(None) } else { self.unrestricted_client() }
+        if access.is_login_required { Client::Anonymous(None) } else { Client::Unrestricted }
     }
 
     /// The permissions after a linearizable read, if that succeeds quickly.

@@ -229,17 +229,6 @@ impl Handle {
         tokio::time::timeout(limit, caught_up).await.is_ok()
     }
 
-    /// True if the state machine authorizes client commands again when it applies them.
-    pub fn authorizes_on_apply(&self) -> bool {
-        self.inner.metadata.reads.format_level() >= state::AUTH_LEVEL
-    }
-
-    /// True if users may change permissions. This needs a format level at which all nodes authorize such changes
-    /// identically.
-    pub fn supports_self_service(&self) -> bool {
-        self.inner.metadata.reads.format_level() >= state::IDENTITY_LEVEL
-    }
-
     /// How long this node has been without quorum contact, and so without permission updates. `None` while it has
     /// quorum.
     pub fn time_without_quorum(&self) -> Option<Duration> {

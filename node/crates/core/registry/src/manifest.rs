@@ -6,7 +6,6 @@ use std::time::Duration;
 use boxed::boxed;
 use bytes::Bytes;
 use consensus::Origin;
-use domain::media_type::is_schema1;
 use domain::reference::is_referrers_list;
 use domain::{Algorithm, Digest, Reference, RepositoryName, Revision, Tag, manifest as document};
 use ring::digest as hash;
@@ -248,9 +247,6 @@ impl Manifests {
             Reference::Tag(_) => Algorithm::Sha256,
         };
         let (parsed, actual, body) = parse_and_hash(body, content_type, algorithm).await?;
-        if is_schema1(&parsed.media_type) && self.metadata.reads.format_level() < state::REMOTE_LEVEL {
-            return Err(PutError::Schema1 { repository });
-        }
         let (tags_to_set, echoed_tags) = match reference {
             Reference::Digest(expected) if expected != actual => return Err(PutError::Digest { expected, actual }),
             Reference::Digest(_) => (tags.clone(), tags),

@@ -12,7 +12,6 @@ use domain::{Digest, RepositoryName};
 use parking_lot::Mutex;
 use runtime::{Tasks, clock, random};
 use state::command::{Command, PullReport};
-use state::level::MANAGEMENT_LEVEL;
 use state::rows::Pulls;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
@@ -147,10 +146,6 @@ impl PullCounter {
 
     /// Sends only as many reports as are due at the start, so that steady pulls cannot keep it running.
     pub(crate) async fn flush(&self) -> Result<(), ProposeError> {
-        if self.metadata.reads.format_level() < MANAGEMENT_LEVEL {
-            self.buffer.lock().pending.clear();
-            return Ok(());
-        }
         let due = self.buffer.lock().reports_due();
         for _ in 0..due.max(usize::from(self.has_setting_changed())) {
             let report = self.buffer.lock().next_report(self.interval.is_some());

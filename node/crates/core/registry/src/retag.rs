@@ -130,7 +130,7 @@ impl Manifests {
             return Ok(report);
         }
         // If the tag stays, the last put has no audit record that could stand for the others.
-        let of_parts = self.with_source(request, origin, report.previous != Some(report.digest));
+        let of_parts = Self::with_source(request, origin, report.previous != Some(report.digest));
         let time_left = self.metadata.wait_max().saturating_sub(started.elapsed()).max(COPY_TIME_MIN);
         match tokio::time::timeout(time_left, self.copy(request, &of_parts, blobs, stages, started)).await {
             // These faults would suggest that the tag may have moved.
@@ -140,17 +140,16 @@ impl Manifests {
             }
             Ok(result) => result?,
         }
-        let revision = self.put_copy(&self.with_source(request, origin, false), last, started).await?;
+        let revision = self.put_copy(&Self::with_source(request, origin, false), last, started).await?;
         Ok(Report { revision, ..report })
     }
 
-    fn with_source(&self, request: &Request, origin: &Origin, is_part: bool) -> Origin {
+    fn with_source(request: &Request, origin: &Origin, is_part: bool) -> Origin {
         let from = match &request.reference {
             Reference::Tag(tag) => format!("{}:{tag}", request.source),
             Reference::Digest(digest) => format!("{}@{digest}", request.source),
         };
-        let is_supported = self.metadata.reads.format_level() >= state::NAMESPACES_LEVEL;
-        Origin { promotion: is_supported.then_some(Promotion { from, is_part }), ..origin.clone() }
+        Origin { promotion: Some(Promotion { from, is_part }), ..origin.clone() }
     }
 
     /// Why the retag is certain to fail at a gate. `trial` is the refusal that it gets without evidence.

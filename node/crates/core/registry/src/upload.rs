@@ -305,13 +305,7 @@ impl Uploads {
     }
 
     fn session(&self, id: SessionId, repository: &RepositoryName, offset: u64) -> Result<Session, Error> {
-        let content =
-            if offset > 0 && self.supports_non_empty_ids() { SessionContent::NonEmpty } else { SessionContent::Empty };
+        let content = if offset > 0 { SessionContent::NonEmpty } else { SessionContent::Empty };
         Ok(Session { id: self.id_signer()?.sign(id, repository, content), uuid: id.uuid(), offset })
-    }
-
-    /// True if every node accepts ids signed with [`SessionContent::NonEmpty`].
-    fn supports_non_empty_ids(&self) -> bool {
-        self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of login rate limits and the password cache.
+//! Tests of login rate limits and the password cache. Their clock is paused, so that slow hashes cause no timeout.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ impl Fixture {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cache_does_not_bypass_rate_limit() {
     let fixture = Fixture::new();
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
@@ -63,7 +63,7 @@ async fn cache_does_not_bypass_rate_limit() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retries_with_an_outdated_password_do_not_lock_the_account() {
     let fixture = Fixture::new();
     assert_eq!(fixture.login("ben", "outdated", 1).await, LoginOutcome::Wrong);
@@ -73,7 +73,7 @@ async fn retries_with_an_outdated_password_do_not_lock_the_account() {
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cancelled_attempts_are_counted() {
     let fixture = Fixture::new();
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
@@ -84,7 +84,7 @@ async fn cancelled_attempts_are_counted() {
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct, "a cached password needs no hash permit");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn attack_does_not_lock_out_other_addresses() {
     let fixture = Fixture::new();
     for from in 2..20 {
@@ -94,7 +94,7 @@ async fn attack_does_not_lock_out_other_addresses() {
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_valid_logins_hash_once() {
     let fixture = Fixture::new();
     // Queue all logins before the first comparison can start.
@@ -109,7 +109,7 @@ async fn concurrent_valid_logins_hash_once() {
     assert!(fixture.comparisons() <= CONCURRENT_HASHES_MAX, "{}", fixture.comparisons());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn many_accounts_behind_one_address_log_in_concurrently() {
     let fixture = Fixture::new();
     let client = Client::from_address([192, 0, 2, 1].into());
@@ -125,7 +125,7 @@ async fn many_accounts_behind_one_address_log_in_concurrently() {
     assert!(join_all(logins).await.into_iter().all(|outcome| matches!(outcome, Ok(LoginOutcome::Correct))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn identical_logins_do_not_queue_behind_each_other() {
     let fixture = Fixture::new();
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
@@ -140,7 +140,7 @@ async fn identical_logins_do_not_queue_behind_each_other() {
     assert!(fixture.passwords.in_flight.lock().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn correct_password_is_uncounted_and_cached_per_generation() {
     let mut fixture = Fixture::new();
     for generation in 0..2 * u64::from(ADDRESS_FAILURES_MAX) {
@@ -154,7 +154,7 @@ async fn correct_password_is_uncounted_and_cached_per_generation() {
     assert_eq!(fixture.login("ben", "another", 1).await, LoginOutcome::Correct);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn name_variants_share_one_limit() {
     let fixture = Fixture::new();
     for (guess, name) in ["ben", "Ben", "BEN", "bEn", "beN"].iter().cycle().take(10).enumerate() {
@@ -168,7 +168,7 @@ async fn name_variants_share_one_limit() {
     assert_eq!(fixture.login("ben\t", "right", 1).await, LoginOutcome::RateLimited);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn address_limit_spans_all_accounts() {
     let fixture = Fixture::new();
     let names: Vec<String> = (0..1000).map(|number| format!("user-{number}")).collect();
@@ -178,7 +178,7 @@ async fn address_limit_spans_all_accounts() {
     assert_eq!(fixture.login("ben", "right", 2).await, LoginOutcome::Correct);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_name_has_same_hash_cost() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.login("eve", "a guess", 1).await, LoginOutcome::Wrong);
@@ -194,4 +194,25 @@ async fn unknown_name_has_same_hash_cost() {
     let cost = |stored: &str| stored.split('$').take(4).collect::<String>();
     let costs: Vec<String> = fixture.compared.lock().iter().map(|stored| cost(stored)).collect();
     assert_eq!(costs, vec![cost(&hash_password("a password")); 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_runs_four_hashes_at_a_time() {
+    let gate = Arc::new(tokio::sync::RwLock::new(()));
+    let closed = gate.clone().write_owned().await;
+    let compare: Compare = Box::new(move |_, _| {
+        drop(gate.blocking_read());
+        false
+    });
+    let passwords = Arc::new(PasswordVerifier { compare, ..PasswordVerifier::default() });
+    let fixture = Fixture { passwords, ..Fixture::new() };
+    let free_permits = || fixture.passwords.hash_permits.available_permits();
+    let idle = free_permits();
+    // Without tokio's cooperative budget, one poll takes every login as far as it can go.
+    let logins = join_all((0..20).map(|from| fixture.login("ben", from, from)));
+    let mut logins = std::pin::pin!(tokio::task::unconstrained(logins));
+    assert!(logins.as_mut().now_or_never().is_none());
+    assert_eq!(idle - free_permits(), 4);
+    drop(closed);
+    assert_eq!(logins.await, [LoginOutcome::Wrong; 20]);
 }

@@ -184,7 +184,7 @@ impl<'a> Provider<'a> {
         self.accept(self.request_tokens(registry, grant).await?)
     }
 
-    /// Redeems a refresh token. `scope` is empty for a login that an older release started.
+    /// Redeems a refresh token. `scope` is empty if the stored login has none.
     pub(super) async fn refresh(&self, registry: &Handle, token: &str, scope: &str) -> Result<Tokens, SsoError> {
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token), ("scope", scope)];
         if !scope.is_empty() {

@@ -355,13 +355,10 @@ impl LocalSessions {
         let claim = claim
             .ok_or_else(|| WriteFault::Unavailable(self.metadata.unavailable("its blob store is not open yet")))?;
         let CommittedBlob { digest, size, root, copy: replica } = committed;
-        let is_repair = self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
-            && self.replication.health().prepare_repair(digest).await;
+        let is_repair = self.replication.health().prepare_repair(digest).await;
         self.replication.trace_replication(digest);
 
-        // Older nodes deny the call.
-        let should_push = self.has_peers() && self.metadata.reads.format_level() >= state::LEASE_LEVEL;
-        let push = should_push.then(|| self.eager.push(id.key, &repository, committed));
+        let push = self.has_peers().then(|| self.eager.push(id.key, &repository, committed));
         let command = Command::RecordBlob { repository, digest, size, root, claim, replica, is_repair };
         match self.metadata.writes.propose(Origin::new(actor), command).await {
             Ok(applied) => {
@@ -393,7 +390,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn retries_busy_session_until_timeout() {
         let tries = AtomicUsize::new(0);
         let operation = || {

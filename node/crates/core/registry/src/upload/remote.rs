@@ -87,7 +87,7 @@ pub(super) struct RemoteSessions {
     node: NodeId,
     activity: OwnerActivity,
     client: Client,
-    /// Uses the link to the owner, unless that is broken or the owner may be of an earlier release.
+    /// Uses the link to the owner, unless that is broken.
     body_client: Client,
     wait_max: Duration,
     local_member: MemberName,
@@ -113,7 +113,7 @@ impl RemoteSessions {
         let plain = transfer.clone().bypassing_link(metadata.peers.channel(node, ChannelClass::Forward)?);
         let connect = |transfer| SessionsClient::new(InterceptedService::new(transfer, RequestIdInterceptor));
         let client = connect(plain);
-        let has_link = metadata.reads.format_level() >= state::HANDOFF_LEVEL && metadata.peers.detours(node).is_empty();
+        let has_link = metadata.peers.detours(node).is_empty();
         Some(RemoteSessions {
             body_client: if has_link { connect(transfer) } else { client.clone() },
             node,
@@ -472,7 +472,7 @@ mod tests {
         (shapes, matches!(progress.phase(), SendPhase::Finished(_)))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn body_is_split_and_terminated() {
         let chunks = vec![Ok(Bytes::from(vec![0; MESSAGE_BYTES + 5])), Ok(Bytes::new()), Ok(Bytes::from_static(b"ab"))];
         let (shapes_seen, ended) = shapes(Some(chunks)).await;
@@ -481,7 +481,7 @@ mod tests {
         assert_eq!(shapes(None).await, (vec!["begin".to_owned(), "end".to_owned()], true));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn request_takes_effect_only_after_last_message() {
         let bytes = || Ok(Bytes::from_static(b"ab"));
         for last in [None, Some(Err(BodyError::from_client("reset")))] {
@@ -497,7 +497,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn body_is_sent_only_when_requested() {
         for digest in [None, Some(domain::Digest::Sha256([1; 32]))] {
             let header = RequestHeader { digest, ..sample() };
@@ -520,7 +520,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn body_is_sent_only_as_far_as_the_credit() {
         let body: Body = Box::pin(stream::iter([Ok(Bytes::from_static(b"abc"))]));
         let (parts, credit, _) = encode_request(&sample(), Some(body));
@@ -558,7 +558,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn client_disconnect_is_forwarded() {
         let broken = Err(BodyError::from_client("reset"));
         let (shapes_seen, ended) = shapes(Some(vec![Ok(Bytes::from_static(b"ab")), broken])).await;

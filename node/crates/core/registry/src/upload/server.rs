@@ -13,7 +13,6 @@ use futures_util::{Stream, StreamExt};
 use proto::sessions::sessions_server::{Sessions as Service, SessionsServer};
 use proto::sessions::{BodyPart, Broken, SessionReply, SessionRequest, body_part};
 use runtime::correlation;
-use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::credit::ForwardedBodies;
@@ -39,21 +38,9 @@ impl Server {
     fn id(&self, key: blobs::handle::SessionKey) -> SessionId {
         SessionId { key, node: self.local.node() }
     }
-
-    fn run<F>(
-        &self,
-        uses_credit: bool,
-        parts: Streaming<BodyPart>,
-        operation: impl FnOnce(Body) -> F,
-    ) -> Response<Replies>
-    where
-        F: Future<Output = Result<SessionResponse, Error>> + Send + 'static,
-    {
-        if uses_credit { stream_credits(&self.bodies, parts, operation) } else { stream_replies(parts, operation) }
-    }
 }
 
-/// Credits or a request for the body, followed by the result.
+/// Credits, followed by the result.
 type Replies = BoxStream<'static, Result<SessionReply, Status>>;
 
 #[boxed]
@@ -75,7 +62,7 @@ impl Service for Server {
     async fn append(&self, request: Request<Streaming<BodyPart>>) -> Result<Response<Replies>, Status> {
         let (header, parts) = read_header(request.into_inner()).await?;
         let (local, id) = (self.local.clone(), self.id(header.session));
-        Ok(self.run(header.uses_credit, parts, async move |body| {
+        Ok(stream_credits(&self.bodies, parts, async move |body| {
             let budget = local.forwarded_budget(header.body_length, header.is_patient);
             let patch = Patch { chunk: header.chunk, length: header.body_length, body: budget.track(body), budget };
             local.append(id, &header.repository, patch).await.map(SessionResponse::Offset)
@@ -86,18 +73,17 @@ impl Service for Server {
         let (header, parts) = read_header(request.into_inner()).await?;
         let (local, id) = (self.local.clone(), self.id(header.session));
         let length = header.chunk.map_or(0, |chunk| chunk.length);
-        Ok(self.run(header.uses_credit, parts, async move |body| {
+        Ok(stream_credits(&self.bodies, parts, async move |body| {
             local.adopt(id, header.repository, header.tenant, length, body).await.map(SessionResponse::Offset)
         }))
     }
 
     async fn close(&self, request: Request<Streaming<BodyPart>>) -> Result<Response<Replies>, Status> {
         let (header, parts) = read_header(request.into_inner()).await?;
-        let RequestHeader { session, repository, chunk, digest, actor, uses_credit, body_length, is_patient, .. } =
-            header;
+        let RequestHeader { session, repository, chunk, digest, actor, body_length, is_patient, .. } = header;
         let digest = digest.ok_or_else(|| invalid(wire::malformed("close without a digest")))?;
         let (local, id) = (self.local.clone(), self.id(session));
-        Ok(self.run(uses_credit, parts, async move |body| {
+        Ok(stream_credits(&self.bodies, parts, async move |body| {
             let budget = local.forwarded_budget(body_length, is_patient);
             let closing =
                 CloseRequest { digest, chunk, length: body_length, body: Some(budget.track(body)), budget, actor };
@@ -122,28 +108,15 @@ async fn read_header(mut parts: Streaming<BodyPart>) -> Result<(RequestHeader, S
     Ok((RequestHeader::try_from(begin).map_err(invalid)?, parts))
 }
 
-/// Runs `operation` on the body and streams its replies. It runs while the reply stream is polled, so the request id is
-/// carried over explicitly.
-fn stream_replies<P, F>(parts: P, operation: impl FnOnce(Body) -> F) -> Response<Replies>
-where
-    P: Stream<Item = Result<BodyPart, Status>> + Send + Unpin + 'static,
-    F: Future<Output = Result<SessionResponse, Error>> + Send + 'static,
-{
-    let (body, body_requested) = decode_body(parts);
-    let body_requested =
-        stream::once(body_requested).filter_map(async |read| read.ok().map(|()| Ok(wire::body_request())));
-    let result = stream::once(correlation::propagate(operation(body))).map(|response| Ok(wire::write_reply(response)));
-    Response::new(stream::select(body_requested, result).boxed())
-}
-
-/// Like [`stream_replies`], for a sender that waits for credit.
+/// Runs `operation` on the body, and streams credits and then its result. It runs while the reply stream is polled, so
+/// the request id is carried over explicitly.
 fn stream_credits<P, F>(bodies: &ForwardedBodies, parts: P, operation: impl FnOnce(Body) -> F) -> Response<Replies>
 where
     P: Stream<Item = Result<BodyPart, Status>> + Send + Unpin + 'static,
     F: Future<Output = Result<SessionResponse, Error>> + Send + 'static,
 {
     let (buffered, inbox) = bodies.receive(parts);
-    let (body, _) = decode_body(buffered);
+    let body = decode_body(buffered);
     let operation = Box::pin(correlation::propagate(operation(body)));
     let replies = stream::unfold(Some((operation, inbox)), |running| async move {
         let (mut operation, mut inbox) = running?;
@@ -157,26 +130,18 @@ where
     Response::new(replies.map(Ok).boxed())
 }
 
-/// Decodes messages into a body. The receiver fires on the first read.
-fn decode_body<P>(parts: P) -> (Body, oneshot::Receiver<()>)
-where
-    P: Stream<Item = Result<BodyPart, Status>> + Send + Unpin + 'static,
-{
-    let (first_read, body_requested) = oneshot::channel();
-    let body = stream::unfold(Some((parts, Some(first_read))), |rest| async move {
-        let (mut parts, first_read) = rest?;
-        if let Some(first_read) = first_read {
-            // If the receiver is gone, the call has ended and no more messages arrive.
-            let _ignored = first_read.send(());
-        }
+/// Decodes messages into a body.
+fn decode_body(parts: BoxStream<'static, Result<BodyPart, Status>>) -> Body {
+    let body = stream::unfold(Some(parts), |rest| async move {
+        let mut parts = rest?;
         let message = tokio::time::timeout(PART_WAIT_MAX, parts.next()).await;
         let message =
             message.unwrap_or_else(|_| Some(Err(Status::deadline_exceeded("timed out waiting for request body"))));
         let read = read_part(message.transpose())?;
-        let rest = read.is_ok().then_some((parts, None));
+        let rest = read.is_ok().then_some(parts);
         Some((read, rest))
     });
-    (Box::pin(body), body_requested)
+    Box::pin(body)
 }
 
 /// Decodes the next message. Returns `None` at the end marker.
@@ -203,26 +168,17 @@ fn read_part(message: Result<Option<BodyPart>, Status>) -> Option<Result<Bytes, 
 mod tests {
     use blobs::handle::BodyFault;
     use proto::sessions::End;
+    use tokio::sync::oneshot;
 
     use super::*;
 
     #[tokio::test]
-    async fn body_is_requested_on_first_read() {
+    async fn body_ends_at_its_marker() {
         let part = |part| Ok(BodyPart { part: Some(part) });
         let parts = [part(body_part::Part::Data(Bytes::from_static(b"ab"))), part(body_part::Part::End(End {}))];
-        let (mut read, mut body_requested) = decode_body(stream::iter(parts));
-        assert_eq!(
-            body_requested.try_recv(),
-            Err(oneshot::error::TryRecvError::Empty),
-            "the body has not been read yet"
-        );
-        assert!(
-            matches!(read.next().await, Some(Ok(bytes)) if bytes == b"ab"[..]) && body_requested.try_recv() == Ok(())
-        );
+        let mut read = decode_body(stream::iter(parts).boxed());
+        assert!(matches!(read.next().await, Some(Ok(bytes)) if bytes == b"ab"[..]));
         assert!(read.next().await.is_none());
-        let (unread, body_requested) = decode_body(stream::empty());
-        drop(unread);
-        assert!(body_requested.await.is_err(), "an unread body is never requested");
     }
 
     #[tokio::test(start_paused = true)]
@@ -242,7 +198,7 @@ mod tests {
     async fn operation_keeps_request_id() {
         let (id, (sender, receiver)) = (correlation::new_id(), oneshot::channel());
         let called = async {
-            stream_replies(stream::empty(), async move |_| {
+            stream_credits(&ForwardedBodies::default(), stream::empty(), async move |_| {
                 sender.send(correlation::current()).expect("receiver is alive");
                 Ok(SessionResponse::Offset(0))
             })

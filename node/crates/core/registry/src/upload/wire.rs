@@ -27,8 +27,6 @@ pub(super) struct RequestHeader {
     pub(super) chunk: Option<Chunk>,
     pub(super) digest: Option<Digest>,
     pub(super) actor: String,
-    /// The sender waits for credit. Older nodes do not.
-    pub(super) uses_credit: bool,
     /// See [`super::Patch`] for these two.
     pub(super) body_length: Option<u64>,
     pub(super) is_patient: bool,
@@ -43,7 +41,6 @@ impl RequestHeader {
             chunk,
             digest: None,
             actor: String::new(),
-            uses_credit: true,
             body_length: None,
             is_patient: false,
             tenant: TenantId::default(),
@@ -64,15 +61,14 @@ pub(super) fn read_session(request: wire::SessionRequest) -> Result<(SessionKey,
 
 impl From<&RequestHeader> for wire::Begin {
     fn from(header: &RequestHeader) -> Self {
-        let RequestHeader { session, repository, chunk, digest, actor, uses_credit, body_length, is_patient, tenant } =
-            header;
+        let RequestHeader { session, repository, chunk, digest, actor, body_length, is_patient, tenant } = header;
         wire::Begin {
             session: Some(session_request(*session, repository)),
             offset: chunk.map(|chunk| chunk.offset),
             length: chunk.map(|chunk| chunk.length),
             digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
             actor: actor.clone(),
-            uses_credit: *uses_credit,
+            uses_credit: true,
             body_length: *body_length,
             is_patient: *is_patient,
             tenant: (*tenant).into(),
@@ -84,7 +80,7 @@ impl TryFrom<wire::Begin> for RequestHeader {
     type Error = MalformedMessage;
 
     fn try_from(begin: wire::Begin) -> Result<Self, MalformedMessage> {
-        let wire::Begin { session, offset, length, digest, actor, uses_credit, body_length, is_patient, tenant } =
+        let wire::Begin { session, offset, length, digest, actor, uses_credit: _, body_length, is_patient, tenant } =
             begin;
         let (session, repository) = read_session(session.ok_or(malformed("begin without a session"))?)?;
         let chunk = match (offset, length) {
@@ -94,13 +90,8 @@ impl TryFrom<wire::Begin> for RequestHeader {
         };
         let digest = if digest.is_empty() { None } else { Some(read_digest(&digest)?) };
         let tenant = tenant.into();
-        Ok(RequestHeader { session, repository, chunk, digest, actor, uses_credit, body_length, is_patient, tenant })
+        Ok(RequestHeader { session, repository, chunk, digest, actor, body_length, is_patient, tenant })
     }
-}
-
-/// The reply with which the owner requests the body from a sender that uses no credit.
-pub(super) fn body_request() -> wire::SessionReply {
-    wire::SessionReply { reply: Some(Reply::Wanted(wire::Empty {})) }
 }
 
 pub(super) fn write_credit(credit: u64) -> wire::SessionReply {
@@ -111,7 +102,6 @@ pub(super) fn write_credit(credit: u64) -> wire::SessionReply {
 pub(super) fn read_credit(reply: &wire::SessionReply) -> Option<u64> {
     match reply.reply {
         Some(Reply::Credit(credit)) => Some(credit),
-        Some(Reply::Wanted(_)) => Some(u64::MAX),
         _ => None,
     }
 }
@@ -144,7 +134,7 @@ pub(super) fn read_reply(reply: wire::SessionReply) -> Result<Result<SessionResp
             Ok(SessionResponse::Recorded(BlobCommit { revision: Revision(revision) }))
         }
         Reply::Cancelled(existed) => Ok(SessionResponse::Cancelled(existed)),
-        Reply::Wanted(_) | Reply::Credit(_) => return Err(malformed("unexpected request for a body")),
+        Reply::Credit(_) => return Err(malformed("unexpected request for a body")),
         Reply::Failure(wire::Failure { failure }) => Err(read_failure(failure.ok_or(malformed("empty failure"))?)?),
     })
 }
@@ -358,7 +348,6 @@ mod tests {
                 chunk: chunk.map(|(offset, length)| Chunk { offset, length }),
                 digest,
                 actor: "anonymous".to_owned(),
-                uses_credit: true,
                 body_length: chunk.map(|(_, length)| length),
                 is_patient: digest.is_none(),
                 tenant: TenantId::of(key),
@@ -387,8 +376,8 @@ mod tests {
         assert!(read_session(wire::SessionRequest { repository: "A".to_owned(), ..good }).is_err());
         assert!(read_reply(wire::SessionReply { reply: None }).is_err());
         assert!(
-            read_credit(&body_request()) == Some(u64::MAX) && read_reply(body_request()).is_err(),
-            "a body request is not a final response"
+            read_credit(&write_credit(7)) == Some(7) && read_reply(write_credit(7)).is_err(),
+            "a credit is not a final response"
         );
         assert!(
             read_reply(wire::SessionReply { reply: Some(Reply::Failure(wire::Failure { failure: None })) }).is_err()
