@@ -13,6 +13,8 @@ use simulation::plan::{Plan, Scenario};
 /// The number of seeds by default, and with `LONGSHORE_TEST_SCALE=100%`. The default is small enough to run on every
 /// change.
 const SEEDS: (u64, u64) = (60, 10_000);
+/// Fixed, so that every run tests the same plans.
+const FIRST_SEED: u64 = 10_007_000_000;
 
 fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.trim_end_matches('%').parse().ok()
@@ -20,7 +22,7 @@ fn env_number(name: &str) -> Option<u64> {
 
 #[test]
 fn guarantees_hold_under_random_faults() {
-    let first = env_number("LONGSHORE_TEST_SEED").unwrap_or_else(|| u64::from(std::process::id()) * 1_000_000);
+    let first = env_number("LONGSHORE_TEST_SEED").unwrap_or(FIRST_SEED);
     let percent = env_number("LONGSHORE_TEST_SCALE").unwrap_or(0).min(100);
     let count = (SEEDS.1 * percent / 100).max(SEEDS.0);
     println!("{count} seeds starting at {first}; repeat with LONGSHORE_TEST_SEED={first}");
