@@ -4,6 +4,7 @@
 //! observed only through their APIs, the CLI, their files and the process table.
 
 pub mod admin;
+pub mod api;
 pub mod balancer;
 pub mod binaries;
 pub mod bucket;
@@ -12,6 +13,7 @@ pub mod client;
 pub mod cluster;
 pub mod concurrent;
 pub mod config;
+pub mod console;
 pub mod content;
 pub mod environment;
 pub mod faketime;
@@ -36,7 +38,6 @@ pub mod region;
 pub mod registry;
 pub mod resolver;
 pub mod rollout;
-pub mod rotation;
 pub mod scale;
 pub mod scanning;
 pub mod security_controls;

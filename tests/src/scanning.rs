@@ -21,7 +21,7 @@ use crate::wait;
 pub const ROBOT: &str = "scanner";
 /// Holds the invented database under the tag `2`.
 pub const DATABASE_REPOSITORY: &str = "tools/trivy-db";
-const SCANNER: &str = "trivy test";
+const SCANNER: &str = "trivy test (analysis 2)";
 /// Every image has this package, with its digest as the version, so no two images share a package set.
 const MARKER_PACKAGE: &str = "image";
 
