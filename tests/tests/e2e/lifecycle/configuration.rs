@@ -1,6 +1,7 @@
 //! Validation and reload of the node's config file.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -41,7 +42,7 @@ fn check_fails_for_every_unusable_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn node_survives_a_reload_with_a_huge_value() {
     let cluster = Cluster::start(1, Options { allowed: vec!["config_reload_failed"], ..Options::default() }).await;
     cluster.configure(0, &[("log.level", quoted("x".repeat(70_000)))]);
@@ -68,5 +69,34 @@ async fn reload_refuses_an_empty_file_and_keeps_the_settings() {
     }
     let (code, output) = reload(&text);
     assert!(code == Some(0) && output.contains(r#""adopted":[]"#), "{output}");
+    cluster.finish().await;
+}
+
+#[test]
+fn node_with_a_former_key_does_not_start() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let any_port = ([127, 0, 0, 1], 0).into();
+    let mut settings = tests::config::base(any_port, any_port, &directory.path().join("data"), "wan");
+    settings.set("shutdown.drain_ms_max", "1000");
+    let file = directory.path().join("node.toml");
+    write(&file, &settings.render());
+    let (code, output) = run(node_command().arg("--stop-when-stdin-closes").arg("--config").arg(file));
+    assert!(code == Some(64) && output.contains("shutdown.drain_max"), "{code:?}: {output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn node_starts_although_the_default_metrics_port_is_in_use() {
+    let mut cluster = Cluster::start(1, Options { allowed: vec!["operator_port_in_use"], ..Options::default() }).await;
+    cluster.stop(0).await;
+    let file = config_path(&cluster);
+    let section = format!("[metrics]\nlisten = {}\n", quoted(cluster.regions[0].operator));
+    let text = fs::read_to_string(&file).expect("a config file");
+    assert!(text.contains(&section));
+    write(&file, &text.replace(&section, ""));
+    // If the bind fails, another process already occupies the port.
+    let _default_port = TcpListener::bind("127.0.0.1:5100");
+    cluster.restart(0);
+    cluster.await_ready().await;
     cluster.finish().await;
 }
