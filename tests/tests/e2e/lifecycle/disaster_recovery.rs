@@ -151,7 +151,7 @@ async fn lose_metadata() -> (Drill, tests::receiver::Receiver) {
 const RESTORE: &str = "longshore-node restore longshore.backup --region paris --config node.toml";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn restore_with_keys_keeps_logins_webhooks_and_dnssec() {
     let (mut drill, receiver) = lose_metadata().await;
     fs::write(drill.cluster.directory().join("wrong.key"), "x".repeat(64)).expect("a key file");

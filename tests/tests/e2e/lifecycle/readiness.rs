@@ -97,7 +97,7 @@ async fn member_that_is_cut_off_in_one_direction_is_unready() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn single_node_without_its_blob_volume_is_unready_until_it_returns() {
     let cluster = Cluster::start(1, options()).await;
     let image = push(&cluster, 0, 1).await;
@@ -145,7 +145,7 @@ async fn region_with_a_missing_or_hung_blob_volume_reads_from_another() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn read_only_blob_volume_serves_pulls_and_fails_the_check() {
     let cluster = Cluster::start(1, options()).await;
     let image = push(&cluster, 0, 1).await;
@@ -179,7 +179,7 @@ async fn leaving_member_is_unready_while_it_still_serves() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cordon_of_the_only_region_fails_the_check() {
     let cluster = Cluster::start(1, options()).await;
     operator(&cluster, 0).run("cordon paris").await;
@@ -190,7 +190,7 @@ async fn cordon_of_the_only_region_fails_the_check() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_node_names_the_member_with_the_wrong_clock() {
     let Some(library) = faketime::library_or_skip() else { return };
     let mut cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..options() }).await;

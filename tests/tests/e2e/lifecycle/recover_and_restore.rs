@@ -89,7 +89,7 @@ async fn survivor_recovers_after_loss_of_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn last_member_of_a_region_recovers_and_its_siblings_rejoin() {
     let mut cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..Options::default() }).await;
     let [before, after] = [1, 2].map(|seed| Image::new(seed, &[30_000]));

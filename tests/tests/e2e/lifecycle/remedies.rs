@@ -143,7 +143,7 @@ async fn pushing_again_with_crane_or_skopeo_repairs_an_index() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn broken_image_is_hidden_only_from_clients_that_would_skip_its_push() {
     let cluster = Cluster::start(1, Options::default()).await;
     let image = push(&cluster, 0, 1, 1).await;

@@ -180,7 +180,7 @@ async fn backup_is_readable_only_by_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn last_success_survives_a_restart() {
     let mut drill = start(1, "1h", Vec::new()).await;
     let time = await_above(&drill, 0, LAST_SUCCESS, 0).await;
@@ -194,7 +194,7 @@ async fn last_success_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_own_backups_and_leftovers_are_deleted() {
     let mut drill = start(1, "1h", Vec::new()).await;
     await_above(&drill, 0, LAST_SUCCESS, 0).await;
@@ -233,7 +233,7 @@ async fn partitioned_region_keeps_its_backup_while_others_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn status_reports_a_broken_destination_until_a_retry_succeeds() {
     let mut drill = start(1, "1h", Vec::new()).await;
     await_above(&drill, 0, LAST_SUCCESS, 0).await;
@@ -251,7 +251,7 @@ async fn status_reports_a_broken_destination_until_a_retry_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn hanging_destination_blocks_neither_pushes_nor_shutdown() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
     let credentials = tempfile::NamedTempFile::new().expect("a temporary file");

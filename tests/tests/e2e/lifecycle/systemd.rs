@@ -44,7 +44,7 @@ async fn node_reports_its_lifecycle() {
 }
 
 #[test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 fn node_keeps_pinging_the_watchdog() {
     let (mut node, socket) = node_with_notify_socket();
     node.set("WATCHDOG_USEC", 200_000);
@@ -55,7 +55,7 @@ fn node_keeps_pinging_the_watchdog() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn node_that_cannot_open_its_data_is_never_ready() {
     let (mut node, socket) = node_with_notify_socket();
     fs::create_dir(node.path("data")).expect("the test directory is writable");

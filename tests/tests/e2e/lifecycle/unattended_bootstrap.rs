@@ -251,7 +251,7 @@ async fn invalid_token_is_not_logged_and_can_be_corrected() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unreachable_node_keeps_its_token() {
     let (mut paris, mut tokyo, closed) = (Node::new("paris", "init"), Node::new("tokyo", "join"), Ports::reserve(1));
     paris.write("init", "");
@@ -269,7 +269,7 @@ async fn unreachable_node_keeps_its_token() {
 }
 
 #[test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 fn only_the_default_file_may_be_missing_and_only_with_variables() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let check = |arguments: &[&str], variable: &str| {

@@ -60,7 +60,7 @@ async fn bundle_contains_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn bundle_names_a_frozen_node_and_needs_no_quorum() {
     let cluster = Cluster::start(2, options()).await;
     cluster.regions[1].process().pause();

@@ -91,7 +91,7 @@ async fn printed_commands_form_a_healthy_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn token_file_is_replaced_by_a_private_one() {
     let (cluster, _) = before_join(Options::default()).await;
     let file = cluster.directory().join("token");
@@ -105,7 +105,7 @@ async fn token_file_is_replaced_by_a_private_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn join_that_cannot_complete_stops_before_spending_the_token() {
     let (mut cluster, arguments) = before_join(Options::default()).await;
     let (join, member) = (format!("join {arguments}"), cluster.regions[0].peer);
@@ -128,7 +128,7 @@ async fn join_that_cannot_complete_stops_before_spending_the_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn skip_checks_admits_a_node_that_the_leader_cannot_reach() {
     let (mut cluster, arguments) = before_join(tolerant(Options::default())).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -137,7 +137,7 @@ async fn skip_checks_admits_a_node_that_the_leader_cannot_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn return_path_follows_peer_via() {
     let (mut cluster, arguments) = before_join(Options::meshed()).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -149,7 +149,7 @@ async fn return_path_follows_peer_via() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn wrong_certificate_name_fails_doctor_but_not_join() {
     let (mut cluster, arguments) = before_join(Options { transport: HttpTransport::Https, ..Options::default() }).await;
     assert_eq!(doctor(&cluster).await.failures("certificate"), [""; 0]);
@@ -183,7 +183,7 @@ async fn member_dials_only_for_the_holder_of_a_join_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn hello_reports_membership_without_credentials() {
     let (mut cluster, _) = before_join(Options::default()).await;
     restart(&mut cluster, 1, &[]).await;
@@ -197,7 +197,7 @@ async fn hello_reports_membership_without_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn slow_path_is_reported_with_its_direction() {
     // The delay exceeds the limit of the short timeouts. `doctor` needs no quorum to report it.
     let cluster = Cluster::start(2, tolerant(Options { meshed: true, ..Options::short_timeouts() })).await;
@@ -207,7 +207,7 @@ async fn slow_path_is_reported_with_its_direction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn doctor_names_the_stopped_node_without_quorum() {
     let mut cluster = Cluster::start(2, tolerant(Options::default()).with_short_failover_wait()).await;
     cluster.kill(1);

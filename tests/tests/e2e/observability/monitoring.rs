@@ -92,7 +92,7 @@ async fn node_exports_every_metric_of_the_dashboards_and_alerts() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn build_info_agrees_with_the_version_flag() {
     let text = scrape(&Cluster::start(1, Options::default()).await).await;
     let line = text.lines().find(|line| line.starts_with("longshore_build_info{")).expect("the metric exists");
@@ -107,7 +107,7 @@ async fn build_info_agrees_with_the_version_flag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn error_series_exist_before_the_first_error() {
     let cluster = Cluster::start(1, Options::default()).await;
     let series = r#"longshore_http_requests_total{method="PUT",route="manifests",code="500"}"#;
@@ -115,7 +115,7 @@ async fn error_series_exist_before_the_first_error() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn registry_wide_quota_is_exported_with_its_usage() {
     let cluster = Cluster::start(1, Options::default()).await;
     cli(&cluster, &["policy", "set", "", "--quota", "tags=7"]);
@@ -129,7 +129,7 @@ async fn registry_wide_quota_is_exported_with_its_usage() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn robot_expiry_is_a_unix_time() {
     let cluster = Cluster::start(1, Options::default()).await;
     cli(&cluster, &["robot", "create", "ci", "--ttl", "30d"]);
@@ -140,7 +140,7 @@ async fn robot_expiry_is_a_unix_time() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn region_counts_the_pushed_blobs_that_only_it_has() {
     let cluster = Cluster::start(2, Options { durability: "local", ..Options::default() }).await;
     cli(&cluster, &["pause", cluster.regions[1].name]);

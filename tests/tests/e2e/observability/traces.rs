@@ -119,7 +119,7 @@ async fn push_at_leader_without_traceparent_includes_fetches_of_all_regions() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pull_trace_follows_fetch_through_to_holder() {
     let collector = Collector::start(GRPC, "http").await;
     let cluster = Cluster::start(2, collector.options(&[NEVER_SAMPLE])).await;
@@ -137,7 +137,7 @@ async fn pull_trace_follows_fetch_through_to_holder() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn hanging_receiver_blocks_neither_pushes_nor_shutdown() {
     let check = async |protocol| {
         let collector = Collector::start(protocol, "http").await;
@@ -157,7 +157,7 @@ async fn hanging_receiver_blocks_neither_pushes_nor_shutdown() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn refused_export_is_retried() {
     let check = async |protocol| {
         let collector = Collector::start(protocol, "http").await;
@@ -171,7 +171,7 @@ async fn refused_export_is_retried() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn tls_export_sends_current_headers_file() {
     for protocol in [GRPC, HTTP] {
         let (collector, directory) = (Collector::start(protocol, "https").await, tempfile::tempdir().unwrap());
@@ -191,7 +191,7 @@ async fn tls_export_sends_current_headers_file() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn receiver_with_unknown_certificate_gets_nothing() {
     let (collector, ca) = (Collector::start(GRPC, "https").await, tempfile::NamedTempFile::new().unwrap());
     fs::write(&ca, certificate::SelfSignedPair::new().certificate).unwrap();
@@ -203,7 +203,7 @@ async fn receiver_with_unknown_certificate_gets_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_valid_sampled_traceparent_forces_a_trace() {
     let collector = Collector::start(GRPC, "http").await;
     let (cluster, valid) = (Cluster::start(1, collector.options(&[NEVER_SAMPLE])).await, traceparent(0xab));
@@ -217,7 +217,7 @@ async fn only_valid_sampled_traceparent_forces_a_trace() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn traceparent_is_ignored_by_default_and_without_parent_based_sampling() {
     let collector = Collector::start(GRPC, "http").await;
     for options in [Options::default(), collector.options(&[NEVER_SAMPLE, ("tracing.parent_based", "false")])] {
@@ -245,7 +245,7 @@ async fn spans_hold_no_credential_or_upload_id() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn access_log_names_trace_of_sampled_requests_only() {
     let collector = Collector::start(GRPC, "http").await;
     let mut cluster = Cluster::start(1, collector.options(&[NEVER_SAMPLE, ("log.access", "true")])).await;

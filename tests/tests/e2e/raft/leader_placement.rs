@@ -38,7 +38,7 @@ async fn writes_move_leader(cluster: &Cluster, limit: Duration) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn leader_moves_to_the_region_that_writes() {
     let cluster = start(DISTANT).await;
     assert!(writes_move_leader(&cluster, WAIT_TIMEOUT).await);
@@ -55,7 +55,7 @@ async fn leader_stays_on_a_local_network() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn named_transfer_holds_until_placement_is_automatic_again() {
     let cluster = start(DISTANT).await;
     let printed = run(&cluster, &format!("transfer-leader {}", NAMES[0])).await;

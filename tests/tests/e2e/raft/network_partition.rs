@@ -95,7 +95,7 @@ async fn partitioned_follower_serves_pulls_and_rejects_pushes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn partitioned_leader_serves_pulls_and_rejects_pushes() {
     check_partition(true).await;
 }

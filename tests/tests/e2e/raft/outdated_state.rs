@@ -47,7 +47,7 @@ async fn await_outdated(cluster: &Cluster, index: usize, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn reverted_follower_and_leader_catch_up() {
     // With two voters, the other one cannot be elected without the reverted node.
     let mut cluster = Cluster::start(2, options()).await;
@@ -144,7 +144,7 @@ async fn clone_is_refused_even_while_the_original_restarts() {
 
 /// A clone's first poll names its address, and can be the last one that a peer has seen when the original stops.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn first_poll_of_a_refused_clone_does_not_displace_the_original() {
     // Without mTLS, the test can repeat that poll.
     let settings = vec![("peer.insecure", "true".to_owned())];

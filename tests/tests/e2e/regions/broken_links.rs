@@ -72,7 +72,7 @@ async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
     let cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..options() }).await;
     cluster.links().block(2, 0);

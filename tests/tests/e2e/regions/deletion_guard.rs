@@ -116,7 +116,7 @@ async fn restore_adopts_files_that_moved_after_the_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn wrong_backup_destroys_nothing_until_it_is_confirmed() {
     let mut cluster = Cluster::start(1, Options::default()).await;
     let operator = Operator(cluster.regions[0].endpoint());

@@ -55,7 +55,7 @@ async fn former_name_is_served_until_nothing_needs_it_and_it_is_removed() {
 
 /// No node has a certificate, so the health probes of DNS do not connect to any.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn closed_registry_port_fails_every_check_before_the_first_certificate() {
     let settings = |cluster: &Cluster, index: usize| {
         let elsewhere = (index == 2).then(|| ("http.listen", quoted(cluster.regions[2].http)));

@@ -250,7 +250,7 @@ async fn region_with_unreachable_registry_excludes_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn clients_resolve_by_country() {
     let folder = tempfile::tempdir().expect("a folder");
     let (table, next) = (folder.path().join("countries.csv"), folder.path().join("next"));
@@ -352,7 +352,7 @@ async fn region_signs_after_missing_key_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn check_reports_problems_and_export_lists_healthy_regions() {
     let cluster = start(Options::meshed(), |_, _| Vec::new()).await;
     cli(&cluster, 0, &["dns", "set", NAME]);

@@ -135,7 +135,7 @@ async fn manifest_is_logged_before_the_replica_report_commits() {
 }
 
 #[tokio::test]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn region_outside_the_placement_receives_no_bytes() {
     let cluster = Cluster::start(3, Options::default()).await;
     operator(&cluster).run(&format!("policy set app --placement {},{}", NAMES[0], NAMES[1])).await;

@@ -94,7 +94,7 @@ async fn small_ranges_outside_the_placement_bring_little_more_than_their_bytes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn upload_continues_in_a_distant_region() {
     let (cluster, _) = start(2).await;
     let (owner, other) = (cluster.at(0), cluster.at(1));

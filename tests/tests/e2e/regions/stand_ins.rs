@@ -46,7 +46,7 @@ async fn await_output(operator: &Operator, command: &str, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn witness_holds_the_layers_of_a_dead_region_and_outlives_their_origin() {
     let (mut cluster, operator) = start(Member::witness("oslo")).await;
     let [healthy, first, later] = [10, 20, 30].map(image);

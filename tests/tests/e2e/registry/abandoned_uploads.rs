@@ -33,7 +33,7 @@ async fn start_with_exhausted_quota() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn open_uploads_stay_within_their_own_quota() {
     let cluster = start_with_exhausted_quota().await;
     assert_eq!(abandon(&cluster.at(0), "team/c").await, StatusCode::FORBIDDEN);
@@ -83,7 +83,7 @@ async fn refusal_of_endless(mut upload: Upload<'_>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn body_of_unknown_length_is_refused_once_it_exceeds_the_quota() {
     let cluster = start_with_quota(2).await;
     let (owner, other) = (cluster.at(0), cluster.at(1));
@@ -117,7 +117,7 @@ async fn parallel_bodies_cannot_multiply_the_quota() {
 
 /// Each request holds its session's lock while it looks for uploads to evict.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn bodies_that_end_together_do_not_wait_to_evict_each_other() {
     let cluster = start_with_quota(1).await;
     let registry = cluster.at(0);
@@ -141,7 +141,7 @@ async fn bodies_that_end_together_do_not_wait_to_evict_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn retry_of_a_broken_layer_takes_the_quota_of_its_earlier_attempts() {
     let cluster = start_with_quota(1).await;
     let (registry, layer) = (cluster.at(0), Content::new(1, 8_000_000));

@@ -50,7 +50,7 @@ async fn report(cluster: &Cluster, arguments: &str, text: &str) -> Result<String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pulls_by_digest_and_ranges_of_a_layer_keep_an_image_but_copies_do_not() {
     let cluster = Cluster::start(1, Options::default()).await;
     let (cli, registry) = (Operator(cluster.regions[0].endpoint()), cluster.at(0));
@@ -140,7 +140,7 @@ async fn reported_images_outlast_rules_and_need_force() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cache_keeps_the_images_that_run_under_their_upstream_names() {
     let (cluster, source) = (Cluster::start(1, Options::default()).await, SourceRegistry::in_memory().await);
     let (cli, registry) = (Operator(cluster.regions[0].endpoint()), cluster.at(0));

@@ -98,7 +98,7 @@ async fn only_ollama_gets_its_locations_and_may_repeat_a_chunk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn partial_pull_gets_only_its_ranges_despite_bucket_redirects() {
     let directory = tempfile::tempdir().unwrap();
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["blobs"]) else { return };
@@ -122,7 +122,7 @@ async fn partial_pull_gets_only_its_ranges_despite_bucket_redirects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn partial_pull_from_a_cold_cache_gets_only_its_ranges() {
     let (cluster, source) = tokio::join!(Cluster::start(1, Options::default()), SourceRegistry::start());
     let content = Content::new(1, 3 * PIECE_BYTES);
@@ -135,7 +135,7 @@ async fn partial_pull_from_a_cold_cache_gets_only_its_ranges() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn each_client_gets_a_login_error_that_it_can_use() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let anonymous = Registry::at(address(&cluster, 0));
@@ -159,7 +159,7 @@ async fn each_client_gets_a_login_error_that_it_can_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn blob_that_cannot_fit_is_refused_without_continue() {
     let cluster = Cluster::start(2, Options::default()).await;
     let upload = cluster.at(0).start_upload(REPOSITORY).await.unwrap();
@@ -189,7 +189,7 @@ async fn blob_that_cannot_fit_is_refused_without_continue() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn charliecloud_gets_absolute_locations() {
     let cluster = Cluster::start(1, Options::default()).await;
     let registry = cluster.at(0);

@@ -150,7 +150,7 @@ async fn check_lame_duck(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn console_and_management_api_can_be_turned_off() {
     let settings = vec![("http.management", "false".to_owned())];
     let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;

@@ -75,7 +75,7 @@ async fn counts_per_region_stay_exact_through_a_loss_of_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn revalidations_are_checks_and_failures_are_not_counted() {
     let cluster = start(1, "100ms").await;
     for (request, status) in [
@@ -102,7 +102,7 @@ async fn pulls_wait_for_the_interval_or_a_graceful_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn region_with_counting_off_reports_no_pulls() {
     let mut cluster = start(1, "off").await;
     pull(&cluster, 0, 3).await;
@@ -115,7 +115,7 @@ async fn region_with_counting_off_reports_no_pulls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pulls_reported_after_a_deletion_are_restored_with_the_image() {
     let mut cluster = start(1, "1h").await;
     let operator = Operator(cluster.regions[0].endpoint());

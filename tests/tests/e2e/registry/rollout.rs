@@ -168,7 +168,7 @@ async fn rollout_in_a_region_without_the_blobs_fetches_them_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn rollout_through_a_cold_cache_downloads_each_blob_once() {
     let testbed = start(Origin::Upstream, Options::default()).await;
     assert_pulls_share_downloads(&testbed, 1..=1).await;

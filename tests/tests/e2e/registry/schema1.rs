@@ -21,7 +21,7 @@ pub(crate) fn signed(signature: &str) -> Image {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn policy_of_the_nearest_prefix_decides() {
     let cluster = Cluster::start(1, Options::default()).await;
     let (operator, registry) = (Operator(cluster.regions[0].endpoint()), cluster.at(0));
@@ -57,7 +57,7 @@ async fn every_region_serves_the_first_body_under_the_payload_digest() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn each_repository_serves_its_own_signatures() {
     let cluster = Cluster::start(1, Options::default()).await;
     Operator(cluster.regions[0].endpoint()).run("policy set old --schema1 accept").await;

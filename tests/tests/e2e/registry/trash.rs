@@ -152,7 +152,7 @@ async fn tenant_sees_and_restores_only_its_own_trash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_confirmed_changes_take_effect_and_are_recorded() {
     let (cluster, cli) = start(1, Options::default()).await;
     cli.run("events --record repository-deleted").await;
@@ -171,7 +171,7 @@ async fn only_confirmed_changes_take_effect_and_are_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pages_of_the_api_equal_the_cli_listing() {
     let (cluster, cli) = start(1, Options::default()).await;
     let client = cluster.at(0);
@@ -194,7 +194,7 @@ async fn pages_of_the_api_equal_the_cli_listing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn leader_removes_expired_entries() {
     let (cluster, cli) = start(1, Options::default()).await;
     cli.run("policy set team/brief --trash 1s").await;
@@ -211,7 +211,7 @@ async fn leader_removes_expired_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn verify_covers_the_layers_in_the_trash() {
     let (cluster, cli) = start(1, Options::default()).await;
     let client = cluster.at(0);

@@ -8,7 +8,7 @@ use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn new_upload_takes_the_slot_of_one_that_ends() {
     let settings = vec![("upload.open_max", "1".to_owned())];
     let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;

@@ -112,8 +112,6 @@ async fn bucket_regions_survive_restart_object_loss_and_outage() {
     let mut cluster = start(&server, address).await;
     let image = Image::new(scale::seed("bucket"), &LAYER_SIZES);
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push to the bucket succeeds");
-    let unread = Image::new(scale::seed("bucket") + 4, &LAYER_SIZES[..1]);
-    cluster.at(0).push_image("team/app", "unread", &unread).await.expect("the push to the bucket succeeds");
     for index in 0..3 {
         cluster
             .at(index)
@@ -146,7 +144,7 @@ async fn bucket_regions_survive_restart_object_loss_and_outage() {
     })
     .await;
 
-    check_bucket_outage(&cluster, &mut server, &image, &unread).await;
+    check_bucket_outage(&cluster, &mut server, &image).await;
     wait::until("interrupted multipart uploads to be aborted", WAIT_TIMEOUT, || async {
         if server.uploads().is_empty() { Ok(()) } else { Err(format!("{:?}", server.uploads())) }
     })
@@ -154,18 +152,34 @@ async fn bucket_regions_survive_restart_object_loss_and_outage() {
     cluster.finish().await;
 }
 
-/// `unread` is not in the first node's memory, so its pull is what detects that the bucket hangs.
-async fn check_bucket_outage(cluster: &Cluster, server: &mut MinioServer, image: &Image, unread: &Image) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn region_whose_bucket_hangs_serves_pulls_and_refuses_pushes() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let Some(server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };
+    let cluster = start(&server, server.address()).await;
+    let image = Image::new(scale::seed("bucket"), &LAYER_SIZES);
+    cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push to the bucket succeeds");
+    cluster.at(0).pull_image("team/app", "v1", &image).await.expect("the bucket has the image");
+    // This image is not in the first node's memory, so its pull is what detects that the bucket hangs.
+    let unread = Image::new(scale::seed("bucket") + 4, &LAYER_SIZES[..1]);
+    cluster.at(0).push_image("team/app", "unread", &unread).await.expect("the push to the bucket succeeds");
+    cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     server.set_paused(true);
-    for (tag, image) in [("unread", unread), ("v1", image)] {
+    for (tag, image) in [("unread", &unread), ("v1", &image)] {
         let pulled = cluster.at(0).pull_image_with_retries("team/app", tag, image, WAIT_TIMEOUT).await;
         pulled.expect("pull while the bucket hangs");
     }
-    await_not_ready(cluster, "timed out").await;
+    await_not_ready(&cluster, "timed out").await;
     let small = Blob::Generated(Content::new(scale::seed("bucket") + 3, LAYER_SIZES[0]));
     let refused = format!("{:?}", cluster.at(0).push_blob("team/app", &small).await.expect_err("the bucket hangs"));
     assert!(refused.contains("503") && refused.contains("timed out"), "{refused}");
     server.set_paused(false);
+    cluster.at(0).push_image_with_retries("team/app", "v2", &unread, WAIT_TIMEOUT).await.expect("pushes recover");
+    cluster.finish().await;
+}
+
+async fn check_bucket_outage(cluster: &Cluster, server: &mut MinioServer, image: &Image) {
     // Kill the object store during an upload.
     let large = Content::new(scale::seed("bucket") + 2, 20_000_000);
     let owner = cluster.at(0);

@@ -19,7 +19,7 @@ use crate::storage::bucket::{ALLOWED_LOG_CODES, LAYER_SIZES, config_path, hex, r
 /// Cached blobs are served without the bucket, and corrupt cache entries are never served. Also covers HTTPS to the
 /// bucket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn disk_cache_serves_blobs_without_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(mut server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

@@ -152,7 +152,7 @@ async fn get_text(cluster: &Cluster, region: usize, path: &str) -> String {
 /// If all blobs are missing, the disk is probably not mounted. The node marks nothing as lost, serves through other
 /// regions, and reports the problem until the operator confirms the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn loss_of_all_blobs_requires_operator_confirmation() {
     const CONFIRM_COMMAND: &str = "cluster-cli sync --confirm-loss";
     let seed = scale::seed("corruption loss");
@@ -265,7 +265,7 @@ async fn corrupt_state_during_replay_is_repaired_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn state_corrupted_during_downtime_gives_no_false_404() {
     const TAG: &str = "a-tag-that-is-easy-to-find";
     let allowed = vec!["state_rows_corrupt", "diverged_leader_stepping_down", "unfit_leader_stepping_down"];

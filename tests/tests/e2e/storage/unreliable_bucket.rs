@@ -74,7 +74,7 @@ async fn throttling_fails_no_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unanswered_requests_fail_no_client() {
     assert_absorbed(Fault::Unanswered, 1).await;
 }

@@ -81,7 +81,7 @@ async fn reverted_metadata_is_repaired_from_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn reverted_metadata_is_accepted_without_a_backup() {
     let (mut cluster, _) = revert_metadata().await;
     run_offline(&cluster.regions[0], &["recover", "--yes"]);
@@ -185,7 +185,7 @@ async fn moved_node_continues_and_its_former_machine_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn fresh_clone_on_the_same_bucket_is_refused() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };

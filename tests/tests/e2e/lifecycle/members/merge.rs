@@ -11,7 +11,7 @@ use super::{await_json, await_success, column, member_names, operator, pull, pus
 const MERGE: &str = "merge-region virginia --into paris";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn three_regions_become_one_without_a_restart() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let paris = operator(&cluster, 0);

@@ -90,7 +90,7 @@ async fn first_account_exists_when_the_node_is_ready_and_is_created_once() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn settings_follow_the_file_and_a_mistake_only_warns() {
     let paris = first_region();
     paris.await_ready().await;
@@ -120,7 +120,7 @@ async fn wrong_secret_is_refused_and_can_be_corrected() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn node_with_a_copied_name_does_not_evict_the_member() {
     let paris = first_region();
     let mut copy = further_region("paris", &paris);
@@ -149,7 +149,7 @@ async fn losing_every_volume_creates_no_cluster_until_the_record_is_cleared() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_made_by_hand_is_recorded_and_gets_no_account() {
     let api = ApiServer::start(1).await;
     let mut paris = Node::with_secret("paris", "manual");

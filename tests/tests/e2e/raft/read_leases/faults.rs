@@ -69,7 +69,7 @@ async fn flapping_holder_delays_writes_once() {
 }
 
 #[tokio::test]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn partitioned_holder_stops_answering_before_a_write_succeeds() {
     let short = || "\"300ms\"".to_owned();
     let last_region_settings = vec![("reads.strict_wait_max", short()), ("reads.failover_wait_max", short())];
