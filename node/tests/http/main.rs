@@ -1,18 +1,32 @@
 //! Tests the HTTP API against real services. The OCI conformance cases run on one region, and again on three regions
 //! with requests sent round-robin. The responses must be the same.
+//!
+//! Tests of validation and refusals use the whole node in [`fixture`], which costs less than a process and the CLI.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod accounts;
 mod blob_api;
 mod client;
 mod cluster;
+mod console;
 mod corruption;
 mod event_reference;
 mod failover;
+mod fixture;
 mod limits;
 mod listings;
 mod login;
+mod malformed_input;
+mod management_api;
 mod manifests;
+mod mirror_clients;
+mod namespaces;
 mod orphans;
+mod refused_pushes;
+mod remotes;
+mod shared_quotas;
+mod tag_moves;
+mod tenant_isolation;
 mod uploads;
 
 use std::time::Duration;

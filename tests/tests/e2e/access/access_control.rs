@@ -5,15 +5,15 @@ use std::io::Write as _;
 use std::process::{Output, Stdio};
 
 use http::{Method, StatusCode};
+use tests::api::{PASSWORD, comparable_response};
 use tests::binaries;
 use tests::client::{self, HttpRequest, HttpResponse, Payload};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::image::{Blob, Image};
 use tests::registry::{Registry, with_digest};
 use tests::{scale, wait};
 use tokio::time::Instant;
-
-pub(crate) const PASSWORD: &str = "a password: with a colon";
 
 pub(crate) fn run(cluster: &Cluster, arguments: &[&str], input: &str) -> Output {
     let mut command = binaries::cli();
@@ -74,16 +74,6 @@ pub(crate) async fn token(registry: &Registry, login: Option<&str>, scopes: &[&s
     let request = get(format!("/token?scope={}", scopes.join("&scope=")));
     let request = login.map_or(request.clone(), |login| request.header("authorization", login));
     bearer(&registry.expect(request, StatusCode::OK).await.expect("a token"))
-}
-
-/// Returns the response without its `Date` header, so that two responses can be compared.
-pub(crate) async fn comparable_response(
-    registry: &Registry,
-    request: HttpRequest,
-) -> (StatusCode, http::HeaderMap, bytes::Bytes) {
-    let mut response = registry.send(request.header("x-request-id", "the-same-one")).await.expect("a response");
-    response.headers.remove("date");
-    (response.status, response.headers, response.body)
 }
 
 /// Every kind of repository request, with the permission it needs. None of them modifies existing content.
@@ -528,14 +518,21 @@ async fn grants_are_enforced_in_every_region() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn cached_permissions_expire_without_quorum() {
-    let settings =
-        vec![("http.stale_permissions_max", "\"3s\"".to_owned()), ("reads.failover_wait_max", "\"1s\"".to_owned())];
-    let mut cluster = Cluster::start(2, Options { login: true, settings, ..Options::default() }).await;
+    let mut cluster = Cluster::start(2, Options { login: true, ..Options::default().with_short_failover_wait() }).await;
     let image = Image::new(scale::seed("stale rights"), &[10_000]);
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("pushed");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     cluster.kill(1);
     cluster.at(0).pull_image("team/app", "v1", &image).await.expect("local content is served without quorum");
+
+    // The limit is shortened only now, so that the pull above does not race it.
+    cluster.stop(0).await;
+    cluster.configure(0, &[("http.stale_permissions_max", quoted("3s"))]);
+    cluster.restart(0);
+    cluster.restart(1);
+    cluster.at(0).pull_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT).await.expect("pulled with quorum");
+    cluster.await_ready().await;
+    cluster.kill(1);
     wait::until("the cached permissions to expire", WAIT_TIMEOUT, || async {
         let response =
             cluster.at(0).send(get("/v2/team/app/manifests/v1")).await.map_err(|error| format!("{error:?}"))?;

@@ -48,7 +48,7 @@ async fn imported_password_works_before_and_after_its_rehash() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn bad_lines_and_existing_accounts_are_skipped() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     Operator(cluster.regions[0].endpoint()).run("robot create ci").await;

@@ -241,7 +241,7 @@ async fn refresh_token_replaces_the_id_token_until_the_robot_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn issuer_ca_file_extends_system_trust_store() {
     let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
     let ((private, ca_file), (public, system)) =

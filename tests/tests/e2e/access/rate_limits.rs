@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tests::api::request;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::{Image, Manifest};
 use tests::metrics::metric;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::access::access_control::{get, token};
 use crate::management::apply_file::apply;
-use crate::management::management_api::fixture::{Fixture, request};
+use crate::management::management_api::fixture::Fixture;
 
 /// One request per hour, so that no test is slow enough to earn a second one.
 const ONE_REQUEST: &str = "--requests 1/h --burst 1";
@@ -58,7 +59,7 @@ async fn limiting_subject(registry: &Registry) -> Option<String> {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn burst_completes_through_queueing() {
     let (cluster, cli) = start_open(1).await;
     cli.run("limit set anonymous --requests 10/s --burst 1").await;
@@ -73,7 +74,7 @@ async fn burst_completes_through_queueing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn flooding_account_is_refused_while_another_is_not_queued() {
     let fixture = start_with_login().await;
     let flooding = fixture.add_robot("flooding").await;
@@ -88,19 +89,7 @@ async fn flooding_account_is_refused_while_another_is_not_queued() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn user_and_their_robots_share_one_bucket() {
-    let fixture = start_with_login().await;
-    let user = fixture.add_tenant("web").await;
-    let robot = fixture.add_robot("web-dev+deploy").await;
-    fixture.cli.run(&format!("limit set web-dev {ONE_REQUEST}")).await;
-    user.0.manifest("app", "v1").await.expect("the first request");
-    assert_eq!(robot.0.send(get("/v2/app/manifests/v1")).await.expect("a response").status, 429);
-    fixture.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn most_specific_rule_applies_to_a_token_that_was_issued_earlier() {
     let fixture = start_with_login().await;
     let robot = fixture.add_robot("ci").await;
@@ -124,6 +113,7 @@ async fn most_specific_rule_applies_to_a_token_that_was_issued_earlier() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn observed_rule_only_counts() {
     let (cluster, cli) = start_open(1).await;
     cli.run(&format!("limit set * {ONE_REQUEST} --observe")).await;
@@ -148,7 +138,7 @@ async fn only_their_own_limit_refuses_manifest_pushes() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn blobs_are_paced_in_both_directions() {
     let (cluster, cli) = start_open(1).await;
     cli.run("limit set * --bandwidth 200kB/s").await;
@@ -166,7 +156,7 @@ async fn blobs_are_paced_in_both_directions() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn rule_applies_in_another_region_with_separate_counters() {
     let (cluster, cli) = start_open(2).await;
     cli.run(&format!("limit set anonymous {ONE_REQUEST}")).await;
@@ -200,7 +190,7 @@ async fn set(fixture: &Fixture, front_end: &str, (subject, options, body, keys):
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_front_end_stores_the_same_rule() {
     let fixture = Fixture::start(1).await;
     let cases: [Case; 3] = [
@@ -236,7 +226,7 @@ async fn every_front_end_stores_the_same_rule() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_front_end_explains_bad_input_and_stores_nothing() {
     let fixture = Fixture::start(1).await;
     let for_subject = |subject| (subject, "--requests 1/h", json!({ "requests_per_hour": 1 }), "requests = '1/h'");

@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use http::StatusCode;
+use tests::api::PASSWORD;
 use tests::binaries;
 use tests::client::StreamingResponse;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -21,7 +23,7 @@ use tls::{Key, PeerCredentials};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::access::access_control::{PASSWORD, basic, cli, get, token};
+use crate::access::access_control::{basic, cli, get, token};
 
 const REGIONS: usize = 3;
 const PULL: &str = "/v2/team/app/manifests/v1";
@@ -30,6 +32,8 @@ const SCOPES: [&str; 2] = ["repository:team/app:pull", "registry:catalog:*"];
 const BLOB_BYTES: u64 = 48 << 20;
 /// Bytes per second. Slow enough for the download to outlast the revocation.
 const READ_RATE: f64 = 20e6;
+/// The client's timeout for a held request. Only the server may end it, however long the revoking command takes.
+const NEVER: Duration = Duration::from_hours(24);
 
 /// Latency samples, labelled by what was revoked.
 #[derive(Default)]
@@ -163,6 +167,10 @@ fn anonymous_client(cluster: &Cluster, region: usize) -> Registry {
     Registry::at(cluster.regions[region].http.to_string())
 }
 
+async fn is_authenticated(caller: &Caller) -> bool {
+    tokio::time::timeout(WAIT_TIMEOUT, caller.is_authenticated()).await.expect("the node answers")
+}
+
 /// Holds a `method` request open on every peer listener, revokes the caller with `command`, and returns how long each
 /// request took to close.
 async fn revoke_grpc_caller(
@@ -175,18 +183,16 @@ async fn revoke_grpc_caller(
     for region in &cluster.regions[..REGIONS] {
         let caller = wait::until("the caller to be accepted", WAIT_TIMEOUT, || async {
             let ca = StolenKeys::from_data_dir(&region.data()).ok_or("no keys")?.ca;
-            // The held request must outlast `command`, which is slow on a busy machine.
-            let caller = Caller::connect_with_timeout(&region.peer.to_string(), credentials, &ca, WAIT_TIMEOUT).await;
+            let caller = Caller::connect_with_timeout(&region.peer.to_string(), credentials, &ca, NEVER).await;
             let caller = caller.map_err(|error| error.to_string())?;
             if caller.is_authenticated().await { Ok(caller) } else { Err("the caller is still unknown".to_owned()) }
         })
         .await;
-        let holding = caller.clone();
-        held.spawn(async move {
-            holding.hold(method).await;
-            Instant::now()
-        });
-        assert!(caller.is_authenticated().await);
+        // The first poll queues the request. Once a later one on its connection is answered, the server has it.
+        let mut holding = Box::pin(caller.clone().hold(method));
+        assert!(holding.as_mut().now_or_never().is_none());
+        held.spawn(holding.map(|()| Instant::now()));
+        assert!(is_authenticated(&caller).await);
         callers.push(caller);
     }
     assert!(held.try_join_next().is_none(), "{method} closed before the revocation");
@@ -194,7 +200,7 @@ async fn revoke_grpc_caller(
     operator(cluster, 0).run(command).await;
     let closed_at = tokio::time::timeout(WAIT_TIMEOUT, held.join_all()).await.expect("the open requests are closed");
     for caller in callers {
-        assert!(!caller.is_authenticated().await, "{command}");
+        assert!(!is_authenticated(&caller).await, "{command}");
     }
     closed_at.into_iter().map(|closed_at| closed_at - started).collect()
 }
@@ -236,41 +242,10 @@ async fn check_node_removal(cluster: &mut Cluster, latencies: &mut Latencies) {
     .await;
 }
 
-/// A partitioned region uses its last known permissions, reports that, and applies the revocation after the partition
-/// heals.
-async fn check_revocation_during_partition(cluster: &Cluster, latencies: &mut Latencies) {
-    cli(cluster, &["user", "create", "ben", "--password-stdin"]);
-    cli(cluster, &["grant", "ben", "pull", "team"]);
-    let readers = readers(cluster, "far", 0).await;
-    let (leader, isolated) = (cluster.leader().await, cluster.follower().await);
-    cluster.partition(isolated);
-    operator(cluster, leader).run("robot remove far").await;
-    await_pull_status(&readers[leader], 401).await;
-    let served = readers[isolated].expect(get(PULL), StatusCode::OK).await.expect("the stale permissions still apply");
-    assert!(served.is_marked_stale());
-    // This is ben's first login, so his password is not cached.
-    let ben_token = token(&anonymous_client(cluster, isolated), Some(&basic("ben", PASSWORD)), &SCOPES).await;
-    anonymous_client(cluster, isolated)
-        .with_authorization(ben_token)
-        .expect(get(PULL), StatusCode::OK)
-        .await
-        .expect("ben logs in and pulls");
-    let output = wait::until("the region to report how long it has lacked quorum", WAIT_TIMEOUT, || async {
-        let output = operator(cluster, isolated).try_run("status").await?;
-        output.lines().find(|line| line.contains("no quorum contact for")).map(str::to_owned).ok_or(output)
-    });
-    println!("{}", output.await.trim());
-    let started = Instant::now();
-    cluster.heal(isolated);
-    await_pull_status(&readers[isolated], 401).await;
-    latencies.record("robot, after a heal", [started.elapsed()]);
-    cluster.await_ready().await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn revocation_takes_effect_in_every_region() {
-    let options = Options { login: true, allowed: vec!["node_removed", "registry_closed"], ..Options::meshed() };
+    let options = Options { login: true, allowed: vec!["node_removed", "registry_closed"], ..Options::default() };
     let mut cluster = Cluster::start_with_spare(REGIONS, 1, options).await;
     let (mut latencies, rounds) = (Latencies::default(), usize::try_from(scale::scaled(1, 34)).expect("fits in usize"));
     for _ in 0..rounds {
@@ -286,13 +261,13 @@ async fn revocation_takes_effect_in_every_region() {
         check_operator_removal(&cluster, round, &mut latencies).await;
         check_token_key_rotation(&cluster, round, &mut latencies).await;
     }
-    check_revocation_during_partition(&cluster, &mut latencies).await;
+
     latencies.print();
     cluster.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn tokens_survive_a_planned_leave_until_the_keys_are_distrusted() {
     let allowed = vec!["node_removed", "registry_closed"];
     let cluster = Cluster::start(REGIONS, Options { allowed, ..Options::default() }).await;
@@ -323,4 +298,40 @@ async fn tokens_survive_a_planned_leave_until_the_keys_are_distrusted() {
     let reader = log_in().await;
     paris.run("leave virginia --force").await;
     await_pull_status(&reader, 401).await;
+}
+
+/// A partitioned region uses its last known permissions, reports that, and applies the revocation after the partition
+/// heals.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn partitioned_region_applies_a_revocation_after_the_heal() {
+    let cluster = Cluster::start(REGIONS, Options { login: true, ..Options::meshed() }).await;
+    cluster.at(0).put_manifest("team/app", "v1", &Manifest::padded_index(1, 100)).await.expect("pushed");
+    cli(&cluster, &["user", "create", "ben", "--password-stdin"]);
+    cli(&cluster, &["grant", "ben", "pull", "team"]);
+    let readers = readers(&cluster, "far", 0).await;
+    let (leader, isolated) = (cluster.leader().await, cluster.follower().await);
+    cluster.partition(isolated);
+    operator(&cluster, leader).run("robot remove far").await;
+    await_pull_status(&readers[leader], 401).await;
+    let served = readers[isolated].expect(get(PULL), StatusCode::OK).await.expect("the stale permissions still apply");
+    assert!(served.is_marked_stale());
+    // This is ben's first login, so his password is not cached.
+    let ben_token = token(&anonymous_client(&cluster, isolated), Some(&basic("ben", PASSWORD)), &SCOPES).await;
+    anonymous_client(&cluster, isolated)
+        .with_authorization(ben_token)
+        .expect(get(PULL), StatusCode::OK)
+        .await
+        .expect("ben logs in and pulls");
+    let output = wait::until("the region to report how long it has lacked quorum", WAIT_TIMEOUT, || async {
+        let output = operator(&cluster, isolated).try_run("status").await?;
+        output.lines().find(|line| line.contains("no quorum contact for")).map(str::to_owned).ok_or(output)
+    });
+    println!("{}", output.await.trim());
+    let started = Instant::now();
+    cluster.heal(isolated);
+    await_pull_status(&readers[isolated], 401).await;
+    println!("robot, after a heal: {} ms", started.elapsed().as_millis());
+    cluster.await_ready().await;
+    cluster.finish().await;
 }

@@ -73,7 +73,7 @@ async fn log_in(cluster: &Cluster, secret: &str) -> Login {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn login_and_logout_work_without_quorum_and_reach_other_regions() {
     let mut cluster = start(2).await;
     let secret = create_robot(&cluster, "view").await;
@@ -92,7 +92,7 @@ async fn login_and_logout_work_without_quorum_and_reach_other_regions() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn session_ends_with_a_new_secret_but_not_with_other_changes() {
     let cluster = start(1).await;
     let session = log_in(&cluster, &create_robot(&cluster, "view").await).await;
@@ -125,7 +125,7 @@ async fn roles_and_sessions_are_separate_from_registry_access() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn concurrent_group_edits_are_all_applied() {
     let cluster = start(1).await;
     let robot = password("ci", &create_robot(&cluster, "view").await);
@@ -139,7 +139,7 @@ async fn concurrent_group_edits_are_all_applied() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn ci_identity_has_its_role_only_with_a_valid_id_token() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, ca) = Issuer::start(folder.path()).await;

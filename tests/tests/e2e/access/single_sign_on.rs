@@ -164,7 +164,7 @@ async fn unacceptable_id_token_creates_no_user() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn existing_account_is_reached_only_through_a_link() {
     let setup = Setup::new(1, "").await;
     let robot = password("ci", &create_robot(&setup.cluster, "operate").await);
@@ -205,7 +205,7 @@ async fn without_quorum_only_users_who_lost_no_group_log_in() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn renewal_applies_the_current_claims_to_all_sessions() {
     let setup = Setup::new(1, "").await;
     owner(&setup.cluster).run("grant @dev pull team").await;
@@ -222,7 +222,7 @@ async fn renewal_applies_the_current_claims_to_all_sessions() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn secret_works_while_the_issuer_is_down() {
     let setup = Setup::new(1, "").await;
     let credentials = setup.helper_login().await;
@@ -234,7 +234,7 @@ async fn secret_works_while_the_issuer_is_down() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn expired_login_names_the_command_and_can_be_renewed() {
     let setup = Setup::new(1, "--login-ttl 1s").await;
     let (session, credentials) = (cookie(&setup.log_in(&[]).await), setup.helper_login().await);
@@ -246,6 +246,7 @@ async fn expired_login_names_the_command_and_can_be_renewed() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn revoked_login_leaves_nothing_that_works() {
     let setup = Setup::new(1, "").await;
     let first = setup.helper_login().await;
@@ -293,7 +294,7 @@ async fn disabled_user_loses_every_kind_of_access_at_once() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn robot_lapses_while_its_owner_stays_away() {
     let setup = Setup::new(1, "--robot-grace 1s").await;
     let user = secret(&setup.helper_login().await);
@@ -307,7 +308,7 @@ async fn robot_lapses_while_its_owner_stays_away() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn key_rotation_ends_logins_and_keeps_the_client_secret_sealed() {
     let setup = Setup::new(1, "").await;
     let credentials = setup.helper_login().await;
@@ -348,7 +349,7 @@ async fn client_secret_outlives_the_key_that_sealed_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn operators_see_the_claims_of_a_refused_login() {
     let setup = Setup::new(1, "").await;
     setup.approve(json!({ "groups": ["guests"], "phone_number": "private" }));
@@ -363,7 +364,7 @@ async fn operators_see_the_claims_of_a_refused_login() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn issuer_without_a_logout_can_be_asked_for_another_account() {
     let setup = Setup::new(1, "").await;
     let press = async |button: &str| send(&setup.cluster, 0, form("/console/sso/start", &[(button, "corp")])).await;

@@ -3,7 +3,7 @@
 mod access;
 mod contents;
 mod declarative;
-mod front;
+
 mod hints;
 mod hooks;
 mod namespaces;

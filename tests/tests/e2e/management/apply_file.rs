@@ -67,6 +67,7 @@ async fn check_exits_with_5_until_drift_is_corrected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs in CI"]
 async fn only_prune_deletes() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     let empty = operator.run("apply --export --json").await;
@@ -89,7 +90,7 @@ async fn only_prune_deletes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn entry_that_a_node_refuses_stops_the_whole_file() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
     let before = operator.run("apply --export").await;
@@ -101,7 +102,7 @@ async fn entry_that_a_node_refuses_stops_the_whole_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn partial_failure_says_what_was_applied() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
     // An account can be in 64 groups, so each new group passes its check, and only the first fits.
@@ -114,7 +115,7 @@ async fn partial_failure_says_what_was_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn changed_secret_is_applied_without_being_printed() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     let plain = format!("[[webhook]]\nname = 'ci'\nurl = '{}/s3cret'\n", receiver.url);
@@ -132,7 +133,7 @@ async fn changed_secret_is_applied_without_being_printed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dry_run_lists_the_tags_that_an_inherited_rule_would_delete() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
     operator.run("policy set team --retention last=1").await;
@@ -146,7 +147,7 @@ async fn dry_run_lists_the_tags_that_an_inherited_rule_would_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn placement_changes_wait_for_each_other() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
     // More blobs than the command that sets a placement moves by itself.

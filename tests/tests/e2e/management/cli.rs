@@ -132,7 +132,7 @@ fn check_printed_curl_command(output: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dev_starts_stops_and_resumes_three_regions() {
     let seed = scale::seed("dev");
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -195,7 +195,7 @@ async fn demo_pushes_to_each_region_and_pulls_from_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn refused_demo_leaves_the_cluster_running() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let reserved = Ports::reserve(6);
@@ -243,7 +243,7 @@ async fn dev_starts_members_on_consecutive_ports_and_adds_more_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn exit_codes_and_messages_match_outcome() {
     let cluster = Cluster::start(2, Options::default()).await;
     let peer = |index: usize| cluster.regions[index].endpoint();
@@ -483,6 +483,7 @@ async fn pull_cache_serves_while_placement_regions_are_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn cluster_keeps_serving_after_region_leaves() {
     let seed = scale::seed("leave");
     let mut cluster = Cluster::start(3, Options::default()).await;

@@ -14,6 +14,7 @@ async fn bench(cluster: &Cluster, arguments: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn time_limit_ends_pushes_early_and_only_pushed_tags_are_read() {
     let cluster = Cluster::start(1, Options::default()).await;
     let results = bench(&cluster, "manifests --count 10000 --gets 10000 --connections 1 --time-limit 100ms").await;
@@ -23,7 +24,6 @@ async fn time_limit_ends_pushes_early_and_only_pushed_tags_are_read() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
 async fn server_cpu_time_is_reported_only_with_a_process_id() {
     if skip_if_portable("the CPU time of a process is read from /proc") {
         return;

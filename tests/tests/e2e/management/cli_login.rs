@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use http::Method;
 use serde_json::{Value, json};
+use tests::api::{PASSWORD, json_of, without};
 use tests::balancer::{Balancer, TlsSettings};
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
@@ -23,8 +24,8 @@ use tests::{binaries, certificate, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::access::access_control::{PASSWORD, basic};
-use crate::management::management_api::fixture::{Fixture, json_of, without};
+use crate::access::access_control::basic;
+use crate::management::management_api::fixture::Fixture;
 
 /// A home directory without an operator's key. Commands run in it.
 struct Machine(tempfile::TempDir);
@@ -139,7 +140,7 @@ async fn pipeline_with_only_a_team_robot_pushes_waits_checks_and_promotes() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
     let fixture = Fixture::start(1).await;
     fixture.add_tenant("payments").await;
@@ -195,7 +196,7 @@ const TEAM_FILE: &str = "
 ";
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn file_of_a_team_converges_and_prunes_only_its_own_namespace() {
     let fixture = Fixture::start(1).await;
     let api = fixture.add_tenant("payments").await;
@@ -260,7 +261,7 @@ async fn start_with_ci_robot(machine: &Machine) -> (Cluster, Issuer) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn identity_token_of_docker_is_reused() {
     let machine = Machine::new();
     let (cluster, issuer) = start_with_ci_robot(&machine).await;
@@ -275,7 +276,7 @@ async fn identity_token_of_docker_is_reused() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn developer_lists_their_own_refusals_under_a_prefix() {
     let fixture = Fixture::start(1).await;
     for name in ["other", "dev"] {
@@ -298,7 +299,7 @@ async fn developer_lists_their_own_refusals_under_a_prefix() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn ci_identity_replaces_a_refused_token() {
     let machine = Machine::new();
     let (cluster, issuer) = start_with_ci_robot(&machine).await;
@@ -310,7 +311,7 @@ async fn ci_identity_replaces_a_refused_token() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn wait_names_a_missing_login_and_reports_an_outage() {
     let fixture = Fixture::start(1).await;
     let machine = Machine::new();
@@ -322,7 +323,7 @@ async fn wait_names_a_missing_login_and_reports_an_outage() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn query_needs_no_push_permit() {
     let settings = vec![("http.pushes_max", "1".to_owned())];
     let cluster = Cluster::start(1, Options { login: true, settings, ..Options::default() }).await;

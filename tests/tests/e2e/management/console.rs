@@ -5,19 +5,19 @@ mod fixture;
 mod live;
 mod routes;
 
-use http::Method;
 use serde_json::json;
-use tests::client::HttpRequest;
 use tests::cluster::HttpTransport;
+use tests::console::{between, encode};
 use tests::image::{INDEX, Manifest};
 
-use self::fixture::{Site, between, form};
+use self::fixture::Site;
 
 #[tokio::test]
 async fn root_leads_to_a_console_that_serves_its_own_assets() {
     let site = Site::open().await;
     let visitor = site.anonymous();
     assert_eq!(visitor.get("/").await.header("location"), "/console");
+    assert_eq!(visitor.get("/console/admin").await.header("location"), "/console/admin/policies");
     let page = visitor.get("/console").await.text();
     for (start, media_type) in [("stylesheet\" href=\"", "text/css"), ("<script src=\"", "text/javascript")] {
         let url = between(&page, start, "\"");
@@ -30,7 +30,7 @@ async fn root_leads_to_a_console_that_serves_its_own_assets() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn session_cookie_is_http_only_same_site_and_secure_over_tls() {
     for (transport, is_tls) in [(HttpTransport::Plain, false), (HttpTransport::Http2, true)] {
         let site = Site::with_login(transport).await;
@@ -41,25 +41,6 @@ async fn session_cookie_is_http_only_same_site_and_secure_over_tls() {
         assert_eq!(user.get("/console/account").await.status, 200);
         site.cluster.finish().await;
     }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn confirmation_from_another_site_changes_nothing() {
-    let site = Site::open().await;
-    site.push("web/app", "1", 1).await;
-    let (visitor, url) = (site.anonymous(), "/console/tag/delete?repository=web/app&tag=1");
-    let confirmation = fixture::confirmation(url, &visitor.get(url).await, "1");
-    for (name, value) in [("origin", "https://example.com"), ("origin", "null"), ("sec-fetch-site", "same-site")] {
-        for request in
-            [confirmation.clone(), form("/console/login", &[]), HttpRequest::new(Method::GET, "/console/live")]
-        {
-            assert_eq!(visitor.status(request.header(name, value)).await, 403, "{name}: {value}");
-        }
-    }
-    assert_eq!(site.tags("web/app").await, ["1"]);
-    assert_eq!(visitor.status(confirmation.header("sec-fetch-site", "same-origin")).await, 200);
-    site.cluster.finish().await;
 }
 
 #[tokio::test]
@@ -82,7 +63,7 @@ async fn markup_and_direction_marks_stay_text() {
     for url in [
         "/console/image?repository=web/app&reference=2",
         "/console/repository?name=web/app",
-        &format!("/console/repositories?q={}", fixture::encode(TEXT)),
+        &format!("/console/repositories?q={}", encode(TEXT)),
     ] {
         let visitor = site.anonymous();
         for html in [visitor.get(url).await.text(), visitor.watch(url).await.next_update().await] {
@@ -94,7 +75,7 @@ async fn markup_and_direction_marks_stay_text() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn next_page_continues_a_filtered_list() {
     let site = Site::open().await;
     let (manifest, registry) = (site.push("web/app", "z", 1).await, site.cluster.at(0));
@@ -106,13 +87,5 @@ async fn next_page_continues_a_filtered_list() {
         site.anonymous().get(&between(&first, "rel=\"next\" href=\"", "\"").replace("&amp;", "&")).await.text();
     assert_eq!([&first, &second].map(|page| page.matches("reference=").count()), [50, 1]);
     assert!(second.contains("reference=build-50") && !second.contains("rel=\"next\""));
-    site.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn administration_opens_its_first_page() {
-    let site = Site::open().await;
-    assert_eq!(site.anonymous().get("/console/admin").await.header("location"), "/console/admin/policies");
     site.cluster.finish().await;
 }

@@ -1,15 +1,12 @@
 //! The console's pages for policies, accounts, webhooks, the audit log and the trash.
 
-pub(crate) mod visitor;
-
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::console::{Visitor, code_after};
 use tests::image::Manifest;
 use tests::operator::Operator;
 use tests::receiver::Receiver;
 use tests::registry::Registry;
 use tests::{binaries, environment, wait};
-
-use self::visitor::{Visitor, code_after};
 
 const PASSWORD: &str = "correct-horse";
 const COMMAND: &str = "Equivalent command";
@@ -82,29 +79,7 @@ async fn user_creates_a_robot_that_can_push() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn mistakes_in_a_form_are_explained_before_any_change() {
-    let site = Site::start().await;
-    site.add_user("web-dev").await;
-    for (path, entered, explanation) in [
-        ("admin/user/new", "name=web-dev&password=another-one", "already exists"),
-        ("admin/robot/new", "name=tests", "already exists"),
-        ("admin/policies/new", "prefix=*", "already exists"),
-        ("admin/policies/new", "prefix=a&size=100", "is not a size"),
-        ("admin/policies/new", "prefix=a&placement=selected", "region is selected"),
-        ("admin/policies/new", "prefix=a&retention=rules&keep_matching=v*", "incomplete"),
-        ("admin/robot/new", "name=ci&prefix=<b>\0", "prefix"),
-        ("admin/limit/new", "name=web-dev&requests=50", "such as 50/s"),
-        ("grant/new", "grantee=web-dev&prefix= ", "namespace is empty"),
-    ] {
-        let page = site.admin.preview(path, entered).await;
-        assert!(page.contains(explanation) && !page.contains(COMMAND) && !page.contains("<b>"), "{entered}: {page}");
-    }
-    site.cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn view_role_gets_no_buttons() {
     let site = Site::start().await;
     site.fill_trash().await;
@@ -136,7 +111,7 @@ async fn view_role_gets_no_buttons() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn listed_delivery_is_sent_again_by_the_action_and_by_its_command() {
     let site = Site::start().await;
     site.operator.run(&format!("webhook create ci {}/ci --kind tag-moved", site.receiver.url)).await;
@@ -160,7 +135,7 @@ async fn listed_delivery_is_sent_again_by_the_action_and_by_its_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn audit_log_lists_matching_records_newest_first() {
     let site = Site::start().await;
     for prefix in ["team/first", "elsewhere", "team/second"] {

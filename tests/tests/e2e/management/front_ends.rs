@@ -5,13 +5,14 @@ mod dry_runs;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use tests::api::tenants::source_with_image;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use serde_json::Value;
 
 use self::drivers::{Case, Driver, Site};
-use crate::management::management_api::fixture::{Fixture, source_with_image};
+use crate::management::management_api::fixture::Fixture;
 
 const WITHOUT_CASE: &[&str] = &[
     // The protocol of scan workers.
@@ -23,7 +24,7 @@ const WITHOUT_CASE: &[&str] = &[
     "acceptScanDatabase",
     // A query with a body.
     "planImport",
-    // It needs a user's own login, and the drivers are robots. See `teams::front`.
+    // It needs a user's own login, and the drivers are robots. See node/tests/http/accounts.rs.
     "changePassword",
 ];
 

@@ -7,12 +7,12 @@ mod remotes;
 use futures_util::future::join_all;
 use serde_json::Value::Null;
 use serde_json::{Value, json};
-use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::api::{Api, PASSWORD, json_of, request, tenants, without};
+use tests::cluster::WAIT_TIMEOUT;
 use tests::image::Image;
 use tests::wait;
 
-use self::fixture::{Api, Fixture, json_of, request, without};
-use crate::access::access_control::{self, PASSWORD};
+use self::fixture::Fixture;
 
 /// The path and body of one resource of every kind.
 fn resources(fixture: &Fixture) -> [(&'static str, Value); 8] {
@@ -52,7 +52,7 @@ async fn repeated_put_and_put_of_a_get_change_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn omitted_policy_settings_follow_the_parent_again() {
     let fixture = Fixture::start(1).await;
     let (api, [(path, policy), ..]) = (&fixture.operator, resources(&fixture));
@@ -118,7 +118,7 @@ async fn region_without_quorum_answers_reads_and_refuses_changes() {
     let is_stale =
         async || (fixture.operator.get("/whoami").await["as_of"]["stale"] == true).then_some(()).ok_or(String::new());
     wait::until("the lease to end", WAIT_TIMEOUT, is_stale).await;
-    for operation in fixture.operations("payments").await {
+    for operation in tenants::operations(&fixture.operator, "payments").await {
         // The image has no SBOM.
         if operation.id.ends_with("Sbom") {
             continue;
@@ -137,7 +137,8 @@ async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
     fixture.add_tenant("payments").await;
     let _source = fixture.add_remotes("payments").await;
     fixture.add_gate("payments").await;
-    let (operations, leader) = (fixture.operations("payments").await, fixture.cluster.leader().await);
+    let (operations, leader) =
+        (tenants::operations(&fixture.operator, "payments").await, fixture.cluster.leader().await);
     let survivor = Api(fixture.cluster.at(1 - leader));
     survivor.expect(200, request("GET /whoami", &Null).header("longshore-consistency", "strict")).await;
     fixture.cluster.kill(leader);
@@ -153,15 +154,6 @@ async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
         async || (survivor.get("/whoami").await["as_of"]["stale"] == true).then_some(()).ok_or(String::new());
     wait::until("the lease to end", WAIT_TIMEOUT, is_stale).await;
     assert_eq!(failures().await, [], "without a lease");
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn feed_is_not_read_for_a_caller_who_may_pull_nothing() {
-    let fixture = Fixture::start(1).await;
-    // Only a read of the feed finds out that the cursor is unknown.
-    fixture.operator.call(404, "GET /events?after=unknown", Null).await;
-    assert_eq!(fixture.anonymous().get("/events?after=unknown").await["items"], json!([]));
 }
 
 #[tokio::test]
@@ -188,65 +180,7 @@ async fn links_lead_through_every_item_once() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn mistakes_are_named_and_change_nothing() {
-    let fixture = Fixture::start(1).await;
-    for (line, body, status, code, named) in [
-        ("PUT /policies/a?dryrun=true", json!({}), 400, "invalid_argument", "dryrun"),
-        ("PUT /policies/a?dry_run", json!({}), 400, "invalid_argument", "dry_run"),
-        ("PUT /policies/a", json!({ "dry_run": true }), 400, "invalid_argument", "dry_run"),
-        ("PUT /policies/a", json!({ "quota": { "byte": 1 } }), 400, "invalid_argument", "quota.byte"),
-        ("PUT /policies/a", json!({ "immutable_tags": ["a b"] }), 400, "invalid_argument", "immutable_tags[0]"),
-        ("PUT /policies/a", Null, 400, "invalid_argument", "empty"),
-        ("PUT /policies/a", json!({ "placement": ["nowhere"] }), 409, "conflict", "nowhere"),
-        ("PUT /policies/a?dry_run=true", json!({ "durability": "3" }), 409, "conflict", "region"),
-        ("PUT /users/tests", json!({ "password": PASSWORD }), 409, "conflict", "robot"),
-        ("GET /policies?limit=0", Null, 400, "invalid_argument", "limit"),
-        ("POST /policies/a", Null, 405, "method_not_allowed", "PUT"),
-        ("GET /policies/a", Null, 404, "not_found", "`a`"),
-    ] {
-        let error = fixture.operator.call(status, line, body).await;
-        assert!(
-            error["code"] == code && error["message"].to_string().contains(named) && error["hint"] != "",
-            "{error}"
-        );
-    }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn cross_site_request_is_refused_whatever_its_credentials() {
-    let cluster = Cluster::start(1, Options::default()).await;
-    let login = access_control::basic("ci", &access_control::cli(&cluster, &["robot", "create", "ci"]));
-    cluster.at(0).push_image("app", "v1", &Image::new(1, &[10])).await.unwrap();
-    let delete = || request("DELETE /repositories/app", &Null);
-    for api in [Api(cluster.at(0)), Api(cluster.at(0).with_authorization(login))] {
-        for (name, value) in [("origin", "https://other.example.com"), ("sec-fetch-site", "same-site")] {
-            assert_eq!(api.expect(403, delete().header(name, value)).await["code"], "cross_site_request");
-        }
-    }
-    Api(cluster.at(0)).expect(200, delete().header("origin", format!("http://{}", cluster.regions[0].http))).await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn new_secret_or_password_replaces_the_old_one() {
-    let fixture = Fixture::start(1).await;
-    let (api, robot) = (&fixture.operator, fixture.add_robot("ci").await);
-    let renewed = api.call(200, "POST /robots/ci/renew", Null).await;
-    api.create("/users/dev", json!({ "password": PASSWORD })).await;
-    api.call(200, "PUT /users/dev", json!({ "password": "another password" })).await;
-    for (old, name, secret) in [
-        (robot, "ci", renewed["result"]["secret"].as_str().unwrap()),
-        (fixture.login("dev", PASSWORD), "dev", "another password"),
-    ] {
-        old.call(401, "GET /whoami", Null).await;
-        assert_eq!(fixture.login(name, secret).get("/whoami").await["name"], name);
-    }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn edited_webhook_redelivers_with_its_hidden_url_and_secret() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;

@@ -80,7 +80,7 @@ async fn status_has_every_field_and_value_of_the_cli() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn node_that_restarts_without_quorum_does_not_claim_to_know_when_the_outage_began() {
     let (mut cluster, _, paris) = start(2).await;
     get_when(&paris, "/status", |status| status["verdict"] == "ok").await;
@@ -142,7 +142,7 @@ async fn cordon_and_pause_honour_dry_runs_and_etags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn account_without_a_role_sees_an_outage_but_no_figures_or_peer_addresses() {
     let mut cluster = Cluster::start(2, Options { login: true, ..Options::default() }).await;
     cluster.kill(1);

@@ -3,10 +3,9 @@
 use http::Method;
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options};
+use tests::console::Visitor;
 use tests::image::Manifest;
 use tests::operator::Operator;
-
-use super::console_admin::visitor::Visitor;
 
 /// One region whose DNS name is `registry.test`, with the tag `v1` in each repository.
 async fn start(repositories: &[&str]) -> (Cluster, Operator) {
@@ -73,7 +72,7 @@ async fn deletion_hits_only_the_image_that_is_meant() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn console_accepts_pasted_names() {
     let (cluster, operator) = start(&["team/api"]).await;
     operator.run("role set tests operate").await;

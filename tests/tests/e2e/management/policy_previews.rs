@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use tests::cluster::WAIT_TIMEOUT;
+use tests::console::Visitor;
 use tests::image::{Image, Manifest};
 use tests::wait;
 
 use crate::management::apply_file::report;
-use crate::management::console_admin::visitor::Visitor;
 use crate::management::management_api::fixture::Fixture;
 
 const SETUP: &[&str] = &[
@@ -101,7 +101,7 @@ pub(super) fn plain(html: &str) -> String {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_front_end_gives_the_same_preview() {
     let fixture = start().await;
     let console = Visitor::new(&fixture.cluster, fixture.cluster.regions[0].login.as_ref().unwrap());
@@ -140,7 +140,7 @@ async fn every_front_end_gives_the_same_preview() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn recursive_change_deletes_what_it_previewed_and_a_restore_warns() {
     let fixture = start().await;
     let command = "policy set team --retention last=2 --recursive";
@@ -174,7 +174,7 @@ async fn eviction_preview_includes_the_latest_pulls_of_every_region() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn policy_follows_its_parent_and_status_repairs_one_that_does_not() {
     let fixture = start().await;
     let mut edited = fixture.operator.get("/policies/q/follows").await;
@@ -211,7 +211,7 @@ async fn placement_preview_respects_children_shared_blobs_and_outages() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn changes_of_imports_and_caches_name_the_images_that_go() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;
@@ -245,7 +245,7 @@ async fn shorter_period_names_the_images_that_go_sooner() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn recursive_restore_previews_its_combined_result() {
     let fixture = Fixture::start(1).await;
     fixture.cli.run("policy set t --retention size=25KB --trash 7d").await;
@@ -274,7 +274,7 @@ async fn deleting_a_last_tag_names_the_image_that_retention_then_deletes() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn keeping_cached_images_names_the_quota_that_they_use_up() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;
@@ -287,7 +287,7 @@ async fn keeping_cached_images_names_the_quota_that_they_use_up() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn import_that_starts_to_prune_names_the_tags_that_go() {
     let fixture = Fixture::start(1).await;
     let source = fixture.add_remotes("x").await;

@@ -79,7 +79,7 @@ async fn push_after_head_repairs_corrupt_sole_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn policy_change_lists_overriding_prefixes() {
     let cluster = Cluster::start(1, Options::default()).await;
     let moves = async |repository: &str, number| {
@@ -121,7 +121,7 @@ async fn decommission_reports_single_remaining_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn suspicious_grants_and_names_cause_error_or_warning() {
     let cluster = Cluster::start(1, Options::default()).await;
     succeeds(&cluster, "robot create ci --ttl 90d --group dev");
@@ -186,7 +186,7 @@ async fn policies_and_uploads_are_listed_across_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn audit_log_distinguishes_robot_and_operator_of_same_name() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     // Commands over the node's socket are recorded as the operator `local`.

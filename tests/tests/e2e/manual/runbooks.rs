@@ -103,7 +103,7 @@ impl Drill {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn runbooks_deploy_replace_and_decommission_regions() {
     let options = Options { allowed: vec![tests::logs::ANY_CODE], ..Options::default() };
     let mut drill = Drill { cluster: Cluster::uninitialized(3, options).await, last_output: String::new() };

@@ -1,6 +1,8 @@
 //! What happens to stored images over time: partial images, eviction, purges, and key rotations.
 
+use http::{Method, StatusCode};
 use serde_json::Value;
+use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::Content;
 use tests::image::Image;
@@ -70,7 +72,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn eviction_keeps_shared_layers_recent_digests_and_their_signatures() {
     let fixture = Fixture::start("--size 350kB").await;
     let shown = fixture.run("policy show hub/app").await;
@@ -98,7 +100,7 @@ async fn eviction_keeps_shared_layers_recent_digests_and_their_signatures() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unused_image_leaves_the_cache() {
     let fixture = Fixture::start("").await;
     fixture.fill("v1", &image(1)).await;
@@ -109,7 +111,7 @@ async fn unused_image_leaves_the_cache() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn size_in_retention_deletes_what_the_dry_run_lists() {
     let cluster = Cluster::start(1, Options::default()).await;
     for seed in 1..=3 {
@@ -128,7 +130,7 @@ async fn size_in_retention_deletes_what_the_dry_run_lists() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn index_is_partial_until_every_platform_is_pulled() {
     let (fixture, [first, second]) = (Fixture::start("").await, [1, 2].map(image));
     fixture.source.push_index("app", "v1", &[&first, &second]).await;
@@ -152,6 +154,8 @@ async fn purge_frees_the_disk_and_the_prefix() {
         fixture.fill("v1", &image(1)).await;
         fixture.await_on_disk(&image(1), true).await;
         fixture.run("upstream remove hub").await;
+        let pull = HttpRequest::new(Method::GET, "/v2/hub/app/manifests/v1");
+        fixture.cluster.at(0).expect(pull, StatusCode::NOT_FOUND).await.expect("the tag is gone at once");
         fixture.await_on_disk(&image(1), false).await;
         fixture.add_upstream("").await;
     }

@@ -120,7 +120,7 @@ async fn catches_up_after_a_crash_in_an_outage(fleet: &mut Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn site_follows_the_feed_and_reports_its_progress() {
     let mut fleet = Fleet::start().await;
     follows_tags_and_referrers(&fleet).await;

@@ -2,6 +2,7 @@
 
 use http::{Method, StatusCode};
 use serde_json::Value;
+use tests::api::PASSWORD;
 use tests::client::{HttpRequest, HttpResponse};
 use tests::cluster::{Cluster, Options};
 use tests::image::Image;
@@ -10,7 +11,7 @@ use tests::registry::Registry;
 use tests::source_registry::{Match, SourceRegistry};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::access::access_control::{PASSWORD, basic, cli, get, token};
+use crate::access::access_control::{basic, cli, get, token};
 
 const ALIAS: &str = "docker-io.registry.example.com";
 const BY_PREFIX: &str = "/v2/docker.io/library/nginx/manifests/v1";
@@ -93,7 +94,7 @@ async fn prefix_ns_and_alias_share_one_cached_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_the_registrys_own_names_reach_a_local_namesake() {
     let fixture = Fixture::start(false).await;
     let request =
@@ -112,7 +113,7 @@ async fn only_the_registrys_own_names_reach_a_local_namesake() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn link_keeps_the_clients_name_and_ns() {
     let fixture = Fixture::start(false).await;
     fixture.source.push_image("library/nginx", "v2", &remote_image()).await;
@@ -124,7 +125,7 @@ async fn link_keeps_the_clients_name_and_ns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn token_for_the_unprefixed_name_has_the_permissions_of_the_mapped_name() {
     let fixture = Fixture::start(true).await;
     let mapped = || get(format!("{UNPREFIXED}?ns=docker.io"));
@@ -147,7 +148,7 @@ async fn token_for_the_unprefixed_name_has_the_permissions_of_the_mapped_name() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn foreign_credentials_are_anonymous_only_on_the_alias() {
     let fixture = Fixture::start(true).await;
     let (path, login) = ("/token?scope=repository:library/nginx:pull", basic("hub-account", "hub-password"));
@@ -162,58 +163,7 @@ async fn foreign_credentials_are_anonymous_only_on_the_alias() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn wrong_passwords_on_the_alias_have_a_limit_of_their_own() {
-    let fixture = Fixture::start(true).await;
-    let login = fixture.add_user("ci", "docker.io").await;
-    assert_eq!(fixture.status(on_alias(UNPREFIXED), &login).await, 200);
-    for attempt in 0..12 {
-        assert_eq!(fixture.status(on_alias("/token"), &basic("ci", &attempt.to_string())).await, 200);
-    }
-    assert_eq!(fixture.status(on_alias(UNPREFIXED), &login).await, 401, "passwords are no longer checked here");
-    assert_eq!(fixture.status(get(BY_PREFIX), &login).await, 200);
-    fixture.cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn network_grant_allows_only_pulls_from_that_network() {
-    let fixture = Fixture::start(true).await;
-    fixture.operator.run("grant * pull library --network 192.0.2.0/24 --network 2001:db8::/32").await;
-    let inside = |request: HttpRequest| request.header("x-forwarded-for", "192.0.2.9");
-    let token = fixture.token(inside(get("/token?scope=repository:library/nginx:*&scope=registry:catalog:*"))).await;
-    for (address, status) in [("192.0.2.255", 200), ("2001:db8::7", 200), ("192.0.2.9, 198.51.100.1", 401)] {
-        let send = |path| fixture.send(get(path).header("x-forwarded-for", address).header("authorization", &token));
-        assert_eq!(send(UNPREFIXED).await.status, status, "{address}");
-        assert_eq!(send("/v2/_catalog").await.text().contains("nginx"), status == 200, "{address}");
-    }
-    for request in
-        [get(BY_PREFIX), HttpRequest::new(Method::DELETE, UNPREFIXED), HttpRequest::new(Method::PUT, UNPREFIXED)]
-    {
-        assert_eq!(fixture.status(inside(request), &token).await, 401);
-    }
-    fixture.operator.run("revoke * library --network 192.0.2.0/24").await;
-    assert_eq!(fixture.status(inside(get(UNPREFIXED)), &token).await, 401);
-    fixture.cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn address_of_a_proxy_earns_no_network_grant() {
-    let fixture = Fixture::start(true).await;
-    fixture.operator.run("grant * pull library --network 127.0.0.0/8 --network 192.0.2.0/24").await;
-    let token = fixture.token(get("/token?scope=registry:catalog:*")).await;
-    assert_eq!(fixture.send(get(UNPREFIXED)).await.status, 401);
-    for hops in ["unknown", "127.0.0.2", "198.51.100.1, 192.0.2.9"] {
-        let refused = fixture.send(get(UNPREFIXED).header("x-forwarded-for", hops)).await;
-        assert!(refused.status == 401 && refused.text().contains("http.trusted_proxies"), "{refused:?}");
-        let catalog = get("/v2/_catalog").header("x-forwarded-for", hops).header("authorization", &token);
-        assert!(!fixture.send(catalog).await.text().contains("nginx"), "{hops}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_response_says_who_may_cache_it() {
     let fixture = Fixture::start(false).await;
     for (name, image) in [("library/nginx", local_image()), ("docker.io/library/nginx", remote_image())] {
@@ -237,7 +187,7 @@ async fn every_response_says_who_may_cache_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn network_grant_is_the_same_resource_in_files_and_the_api() {
     let fixture = Fixture::start(true).await;
     let file = fixture.cluster.directory().join("grants.toml");
@@ -248,11 +198,16 @@ async fn network_grant_is_the_same_resource_in_files_and_the_api() {
     let revoke = HttpRequest::new(Method::DELETE, "/api/v1/grants/library/net:192.0.2.7%2F32");
     fixture.cluster.at(0).expect(revoke, StatusCode::OK).await.expect("the grant exists");
     assert!(!fixture.operator.run("access show").await.contains("net:"));
+
+    fixture.operator.run("grant * pull library --network 192.0.2.0/24 --network 2001:db8::/32").await;
+    fixture.operator.run("revoke * library --network 192.0.2.0/24").await;
+    let exported = fixture.operator.run("apply --export").await;
+    assert!(exported.contains("net:2001:db8::/32") && !exported.contains("net:192"), "{exported}");
     fixture.cluster.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn override_path_reaches_a_cache_with_its_own_prefix() {
     let fixture = Fixture::start(false).await;
     let source = &fixture.source;

@@ -11,7 +11,7 @@ use tests::volume::Volume;
 use tests::wait;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn reverted_node_runs_no_mirror_and_no_webhook() {
     let mut cluster = Cluster::start(1, Options::default()).await;
     let cli = Operator(cluster.regions[0].endpoint());

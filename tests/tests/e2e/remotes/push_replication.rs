@@ -121,7 +121,7 @@ async fn converges_after_outage_and_leader_change() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn converges_after_event_gap() {
     let setup = Setup::start(1).await;
     for (repository, tag) in [("team/app", "kept"), ("team/app", "deleted"), ("team/old", "v1")] {
@@ -146,7 +146,7 @@ async fn converges_after_event_gap() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deletions_are_opt_in_and_spare_other_tags() {
     let setup = Setup::start(1).await;
     setup.target.set_tag_deletion(false);
@@ -164,7 +164,7 @@ async fn deletions_are_opt_in_and_spare_other_tags() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn referrers_tag_follows_pushes_and_deletions() {
     let setup = Setup::start(1).await;
     setup.target.set_referrers_api(false);
@@ -183,7 +183,7 @@ async fn referrers_tag_follows_pushes_and_deletions() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn refused_image_blocks_nothing_and_is_retried() {
     let setup = Setup::start(1).await;
     setup.target.inject(Match::manifests().method(Method::PUT).reference("bad"), Fault::Status(500));
@@ -199,7 +199,7 @@ async fn refused_image_blocks_nothing_and_is_retried() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn image_arrives_despite_wrong_answers_to_optional_requests() {
     let setup = Setup::start(1).await;
     let image = setup.push("team/app", "v1", 1).await;
@@ -226,7 +226,7 @@ async fn image_arrives_despite_wrong_answers_to_optional_requests() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn wrong_head_is_no_conflict_with_an_import() {
     let setup = Setup::cut_over().await;
     let local = setup.push("team/app", "latest", 3).await;
@@ -240,7 +240,7 @@ async fn wrong_head_is_no_conflict_with_an_import() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn tag_that_a_pull_policy_hides_is_sent_unless_an_import_protects_it() {
     let setup = Setup::cut_over().await;
     let local = setup.push("team/app", "latest", 3).await;
@@ -258,7 +258,7 @@ async fn tag_that_a_pull_policy_hides_is_sent_unless_an_import_protects_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn imported_tag_does_not_overwrite_a_later_push_to_the_source() {
     let setup = Setup::cut_over().await;
     let (late, local) = (Image::new(2, &[100]), setup.push("team/app", "local", 3).await);
@@ -271,20 +271,7 @@ async fn imported_tag_does_not_overwrite_a_later_push_to_the_source() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn sparse_manifest_cannot_send_a_private_blob() {
-    let setup = Setup::start(1).await;
-    let private = setup.push("private/app", "v1", 1).await;
-    setup.operator().run("policy set team --sparse accept").await;
-    setup.cluster.at(0).put_manifest("team/app", "v1", &private.manifest).await.expect("the push succeeds");
-    setup.add_mirror("").await;
-    setup.target.await_requests(Match::manifests().method(Method::PUT), 1).await;
-    assert_eq!(setup.target.count(Match::uploads()), 0);
-    setup.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn local_tag_waits_until_the_import_has_the_image_that_it_replaces() {
     let setup = Setup::cut_over().await;
     let (late, local) = (Image::new(2, &[100]), setup.push("team/app", "latest", 3).await);
@@ -300,7 +287,7 @@ async fn local_tag_waits_until_the_import_has_the_image_that_it_replaces() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn imported_image_is_sent_anywhere_except_back_to_its_source() {
     let (setup, image) = (Setup::cut_over().await, Image::new(1, &[100]));
     setup.target.delete_manifest("team/app", &image.manifest.digest).await;
@@ -314,7 +301,7 @@ async fn imported_image_is_sent_anywhere_except_back_to_its_source() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deletion_spares_what_the_target_had_or_still_uses() {
     let setup = Setup::start(1).await;
     setup.target.push_image("team/app", "had", &Image::new(1, &[2_000])).await;
@@ -346,7 +333,7 @@ async fn deletion_spares_what_the_target_had_or_still_uses() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn removing_a_cache_deletes_nothing_at_its_upstream() {
     let setup = Setup::start(1).await;
     let image = Image::new(1, &[100]);
@@ -366,7 +353,7 @@ async fn removing_a_cache_deletes_nothing_at_its_upstream() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn trash_restore_leaves_the_target_as_it_was() {
     let setup = Setup::start(1).await;
     setup.target.set_referrers_api(false);

@@ -23,7 +23,7 @@ fn list_of(signatures: &[&Image]) -> Manifest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn list_with_deleted_signatures_stops_nothing() {
     let (cluster, target) = (Cluster::start(1, Options::default()).await, SourceRegistry::start().await);
     let (cli, registry) = (Operator(cluster.regions[0].endpoint()), cluster.at(0));
@@ -57,7 +57,7 @@ async fn list_with_deleted_signatures_stops_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn mirror_does_not_replace_an_image_with_the_list_of_its_referrers() {
     let options = Options { allowed: vec!["mirror_images_failed"], ..Options::default() };
     let (cluster, target) = (Cluster::start(1, options).await, SourceRegistry::start().await);

@@ -41,7 +41,7 @@ async fn restart_with(cluster: &mut Cluster, variable: &str, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn expired_token_is_renewed_once() {
     let (cluster, source) = start().await;
     add_with_password(&cluster, &source, "s3cret").await.unwrap();
@@ -66,7 +66,7 @@ async fn redirect_target_receives_no_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unusable_upstream_is_refused_with_advice() {
     let (cluster, source) = start().await;
     let error = run(&cluster, &format!("upstream create hub --url {}", source.url())).await.unwrap_err();
@@ -81,7 +81,7 @@ async fn unusable_upstream_is_refused_with_advice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn private_ca_is_trusted_only_when_given() {
     let cluster = Cluster::start(1, Options::default()).await;
     let file = cluster.directory().join("source.crt");
@@ -93,7 +93,7 @@ async fn private_ca_is_trusted_only_when_given() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn credential_helper_runs_only_if_the_node_lists_it() {
     let (mut cluster, source) = start().await;
     source.set_auth(Auth::basic("ci:s3cret"));

@@ -130,7 +130,7 @@ async fn with_catalog_token(cluster: &Cluster, registry: &Registry) -> Registry 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn account_reports_only_for_its_own_sites() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let operator = operator(&cluster, 0);

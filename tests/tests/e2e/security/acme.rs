@@ -262,7 +262,7 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn zone_allows_its_ca_and_a_revoked_certificate_is_replaced() {
     if !has_pebble().await {
         return;

@@ -8,23 +8,28 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
+use tests::api::{PASSWORD, comparable_response};
 use tests::client::{HttpRequest, HttpResponse, Payload};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::{Blob, Image, Manifest};
 use tests::metrics::metric;
 use tests::registry::{Registry, with_digest};
-use tests::{binaries, scale, wait};
+use tests::{binaries, heap, scale, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::access::access_control::{PASSWORD, basic, cli, comparable_response, get, run, token};
+use crate::access::access_control::{basic, cli, get, run, token};
 
 /// Initializes a region that trusts `X-Forwarded-For` from loopback. Also returns the warnings printed by `init`.
 async fn start_with_defaults(extra: &[(&'static str, &str)]) -> (Cluster, String) {
+    start_with_options(extra, Options::default()).await
+}
+
+async fn start_with_options(extra: &[(&'static str, &str)], options: Options) -> (Cluster, String) {
     let settings = [&[("http.trusted_proxies", r#"["127.0.0.0/8"]"#)], extra].concat();
     let settings = settings.into_iter().map(|(key, value)| (key, value.to_owned())).collect();
-    let mut cluster = Cluster::uninitialized(1, Options { settings, ..Options::default() }).await;
+    let mut cluster = Cluster::uninitialized(1, Options { settings, ..options }).await;
     cluster.restart(0);
     let region = &cluster.regions[0];
     wait::until("the node to listen", WAIT_TIMEOUT, || region.status()).await;
@@ -242,7 +247,8 @@ async fn revoked_access_stays_revoked() {
     assert_eq!(cli(&cluster, &["group", "list", "--json"]).replace(char::is_whitespace, ""), r#"{"dev":["ada"]}"#);
 
     // A list request that waits for a later revision is authorized against that revision.
-    let next = cluster.regions[0].status().await.expect("a response").applied + 3;
+    // It is too far ahead for the ticks of the log to reach it before the revocation.
+    let next = cluster.regions[0].status().await.expect("a response").applied + 30;
     let reader = cluster.at(0).with_authorization(&ada);
     let waiting = |path| reader.send(get(path).header("longshore-min-revision", next.to_string()));
     let revoking = async {
@@ -344,13 +350,13 @@ async fn tokens_per_second(cluster: &Cluster, login: &str, duration: Duration) -
 
 /// To measure: `LONGSHORE_TEST_SCALE=100 cargo test --release --test e2e login_flood -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
     const MIB: u64 = 1024 * 1024;
-    let (cluster, _) = start_with_defaults(&[]).await;
+    let (cluster, _) = start_with_options(&[], Options { counts_heap: true, ..Options::default() }).await;
     let (process, robot, ada) = (cluster.regions[0].process(), create_owner(&cluster), create_ada(&cluster));
     cli(&cluster, &["user", "create", "ben", "--password-stdin"]);
-    let idle = process.resident();
+    let idle = heap::usage(process).await.bytes;
     let statuses = join_all((0..64).map(|_| status(&cluster, &ada, get("/token")))).await;
     assert_eq!(statuses, [200; 64], "concurrent first logins of one user, as in a multi-layer pull");
     for (account_kind, login) in [("a robot", &robot), ("a user", &ada)] {
@@ -359,7 +365,7 @@ async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
     }
 
     // Each guess uses a different address to avoid the per-client rate limit. Every second guess targets ben.
-    process.reset_peak();
+    let _earlier_peak = heap::usage(process).await;
     let (started, guesses, all) = (Instant::now(), Cell::new(0_u64), scale::scaled(60, 2000));
     let flooding = async |_| {
         while guesses.get() < all {
@@ -384,7 +390,8 @@ async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
         latencies
     };
     let (_, latencies) = tokio::join!(join_all((0..scale::scaled(20, 100)).map(flooding)), valid_logins);
-    let (above, slowest) = (process.peak().saturating_sub(idle) / MIB, latencies[1..].iter().max().expect("some"));
+    let above = heap::usage(process).await.peak_bytes.saturating_sub(idle) / MIB;
+    let slowest = latencies[1..].iter().max().expect("some");
     println!("{all} guesses in {:.1?}: at most {above} MiB above idle", started.elapsed());
     println!(
         "during the flood, a first login took {:.1?} and the slowest of {} repeat logins took {slowest:.1?}",
@@ -396,7 +403,7 @@ async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn anonymous_slow_requests_do_not_block_other_clients() {
     let limits =
         [("http.connections_max", "48"), ("http.pulls_max", "8"), ("http.pushes_max", "8"), ("http.waiters_max", "8")];

@@ -214,6 +214,12 @@ async fn join_token_is_single_use_and_removal_revokes_node() {
         cluster.restart(index);
     }
     cluster.init(0).await;
+    for region in &cluster.regions[1..] {
+        wait::until("the node to wait for a join", WAIT_TIMEOUT, || async {
+            region.status().await?.is_unjoined.then_some(()).ok_or_else(|| "it is starting".to_owned())
+        })
+        .await;
+    }
     let failing_join = |token: &str, region: &str, member: &str, node: &str| {
         let (status, output) =
             code_and_output(&cli("op", &["join", member, "--node", node, "--region", region, "--token", token]));

@@ -4,7 +4,6 @@ use std::fs;
 
 use domain::text::is_unprintable;
 use http::{Method, StatusCode};
-use serde_json::json;
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::operator::Operator;
@@ -12,7 +11,6 @@ use tests::{binaries, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::access::access_control::basic;
-use crate::management::management_api::fixture::{Fixture, source_with_image};
 
 fn assert_escaped(printed: &str) {
     assert!(printed.contains("202e"), "{printed:?}");
@@ -39,7 +37,7 @@ async fn cli_escapes_control_characters_in_text_json_and_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn logs_escape_request_paths_in_both_formats() {
     for format in ["text", "json"] {
         let settings = vec![("log.access", "true".to_owned()), ("log.format", format!("{format:?}"))];
@@ -57,22 +55,8 @@ async fn logs_escape_request_paths_in_both_formats() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn password_is_the_first_line_without_a_byte_order_mark() {
-    let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
-    let (region, file) = (&cluster.regions[0], cluster.directory().join("password"));
-    fs::write(&file, "\u{feff}a-long-password\r\nfor the registry\r\n").expect("the directory is writable");
-    let mut cli = binaries::cli();
-    cli.args(["user", "create", "ada", "--password-stdin", "--endpoint", &region.endpoint()]);
-    assert!(cli.stdin(fs::File::open(file).expect("the file")).output().expect("cluster-cli runs").status.success());
-    let response =
-        Client::new(format!("ada:a-long-password@{}", region.http)).send(HttpRequest::new(Method::GET, "/v2/")).await;
-    assert_eq!(response.expect("a response").status, StatusCode::OK);
-    cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn password_ignores_blank_lines_and_warns_about_spaces() {
+#[ignore = "runs by area"]
+async fn password_is_the_first_line_with_text_and_spaces_cause_a_warning() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let region = &cluster.regions[0];
     let file = cluster.directory().join("password");
@@ -80,6 +64,7 @@ async fn password_ignores_blank_lines_and_warns_about_spaces() {
     for (name, content, has_space) in [
         ("blank", b"\na-long-password\n \n".to_vec(), false),
         ("windows", utf16, false),
+        ("marked", "\u{feff}a-long-password\r\nfor the registry\r\n".into(), false),
         ("space", b"a-long-password \n".to_vec(), true),
     ] {
         fs::write(&file, content).unwrap();
@@ -95,24 +80,8 @@ async fn password_ignores_blank_lines_and_warns_about_spaces() {
     cluster.finish().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn api_warns_about_a_no_break_space_in_the_password_of_another_registry() {
-    let fixture = Fixture::start(1).await;
-    let source = source_with_image().await;
-    for (name, password, is_doubtful) in [("pasted", "a\u{a0}b", true), ("typed", "a b", false)] {
-        let connection = json!({
-            "url": source.url(), "plain": true, "allow_networks": ["127.0.0.1"], "skip_check": true,
-            "username": "ada", "password": password,
-        });
-        let body = json!({ "connection": connection, "settings": { "prefix": name } });
-        let change = fixture.operator.create(&format!("/upstreams/{name}"), body).await;
-        assert_eq!(change["warnings"].to_string().contains("no-break space"), is_doubtful, "{change}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn password_with_a_nul_or_a_no_break_space_is_never_kept_silently() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let region = &cluster.regions[0];
@@ -135,7 +104,7 @@ async fn password_with_a_nul_or_a_no_break_space_is_never_kept_silently() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn empty_ca_file_is_reported() {
     let cluster = Cluster::start(1, Options::default()).await;
     let operator = Operator(cluster.regions[0].endpoint());

@@ -98,7 +98,7 @@ async fn every_provider_works_with_the_flags_in_the_manual() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn wrong_settings_for_a_provider_are_explained() {
     let mut setup = Setup::new(1, "").await;
     for profile in [&GOOGLE, &AUTH0] {
@@ -115,7 +115,7 @@ async fn wrong_settings_for_a_provider_are_explained() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn groups_overage_refuses_the_login_and_revokes_nothing() {
     let mut setup = Setup::new(1, "").await;
     for admission in ["--claim groups=staff", "--allow-anyone"] {

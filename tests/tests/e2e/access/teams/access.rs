@@ -2,14 +2,14 @@
 
 use serde_json::Value::Null;
 use serde_json::{Value, json};
+use tests::api::{Api, PASSWORD, json_of, request};
 use tests::cluster::{Options, WAIT_TIMEOUT};
+use tests::console::{Visitor, code_after};
 use tests::image::Image;
 use tests::issuer::Issuer;
 use tests::wait;
 
-use crate::access::access_control::PASSWORD;
-use crate::management::console_admin::visitor::{Visitor, code_after};
-use crate::management::management_api::fixture::{Api, Fixture, json_of, request};
+use crate::management::management_api::fixture::Fixture;
 
 async fn add_user(fixture: &Fixture, name: &str) -> Api {
     fixture.operator.create(&format!("/users/{name}"), json!({ "password": PASSWORD })).await;
@@ -87,7 +87,7 @@ async fn lead_manages_robots_and_groups_that_stay_in_the_namespace() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn team_ci_identity_needs_an_approved_issuer() {
     let folder = tempfile::tempdir().unwrap();
     let (issuer, ca) = Issuer::start(folder.path()).await;
@@ -124,7 +124,7 @@ async fn team_ci_identity_needs_an_approved_issuer() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn members_are_listed_as_their_grants_take_effect() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -154,7 +154,7 @@ async fn members_are_listed_as_their_grants_take_effect() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn anonymous_grant_counts_the_repositories_that_it_opens() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -180,7 +180,7 @@ async fn anonymous_grant_counts_the_repositories_that_it_opens() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn lead_creates_a_group_and_a_robot_in_the_console() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -199,7 +199,7 @@ async fn lead_creates_a_group_and_a_robot_in_the_console() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn team_robot_pulls_what_another_team_shares() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -218,7 +218,7 @@ async fn team_robot_pulls_what_another_team_shares() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn previous_secret_works_only_during_the_overlap() {
     let fixture = Fixture::start(1).await;
     let first = fixture.add_robot("ci").await;

@@ -7,6 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::Method;
 use serde_json::{Value, json};
+use tests::api::{Api, PASSWORD, json_of, request};
 use tests::client::{HttpRequest, HttpResponse};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::sha256;
@@ -15,9 +16,8 @@ use tests::operator::Operator;
 use tests::registry::Registry;
 use tests::{binaries, wait};
 
-use crate::access::access_control::PASSWORD;
 use crate::access::roles::{cookie, form};
-use crate::management::management_api::fixture::{Api, Fixture, json_of, request};
+use crate::management::management_api::fixture::Fixture;
 
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
@@ -258,7 +258,7 @@ async fn check_buildkit_sbom(fixture: &Fixture, developer: &Api, image: &Image) 
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn description_is_set_by_those_who_may_push_and_shown_as_safe_markdown() {
     let (fixture, developer, auditor) = start().await;
     push(&fixture.operator.0, "team/app:v1", &application(json!({}))).await;

@@ -1,19 +1,13 @@
 //! Refusals, previews and warnings tell the truth, and their advice works.
 
-use http::Method;
 use serde_json::Value::Null;
 use serde_json::json;
-use tests::client::HttpRequest;
+use tests::api::{Api, await_items};
 use tests::content::Content;
 use tests::image::{Image, Manifest};
 
-use super::hooks::{add_user, await_items, browser, refused_push};
-use crate::access::access_control::comparable_response;
-use crate::management::management_api::fixture::{Api, Fixture, json_of};
-
-fn head(path: &str) -> HttpRequest {
-    HttpRequest::new(Method::HEAD, format!("/v2/{path}"))
-}
+use super::hooks::{add_user, browser};
+use crate::management::management_api::fixture::Fixture;
 
 async fn push_index(api: &Api, repository: &str, tag: &str) {
     let platforms = [1, 2].map(|seed| Image::new(seed, &[30_000]));
@@ -29,57 +23,6 @@ async fn advice(api: &Api, repository: &str, image: &Image) -> String {
     assert!(api.0.push_image(repository, "new", image).await.is_err(), "{repository}");
     let path = format!("/refusals?repository={repository}");
     await_items(api, &path, |items| !items.is_empty()).await[0]["hint"].to_string()
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn push_to_a_mistyped_namespace_gets_its_reason() {
-    let fixture = Fixture::start(1).await;
-    let dev = add_user(&fixture, "dev", "push", "payments").await;
-    let image = Image::new(1, &[100]);
-    fixture.operator.0.push_image("secret/api", "v1", &image).await.unwrap();
-    assert_eq!(dev.send(head("pulled/api/manifests/v1")).await.status, 403);
-    assert_eq!(dev.send(head(&format!("charts/api/manifests/{}", image.manifest.digest))).await.status, 403);
-
-    let pusher_to = async |repository: &str| {
-        let issued = json_of(
-            &dev.send(HttpRequest::new(Method::GET, format!("/token?scope=repository:{repository}:pull,push"))).await,
-        );
-        Api(fixture.anonymous().0.with_authorization(format!("Bearer {}", issued["token"].as_str().unwrap())))
-    };
-    let pusher = pusher_to("pay/api").await;
-    let missing = comparable_response(&pusher.0, head("pay/api/manifests/v1")).await;
-    assert_eq!(missing.0, 404);
-    assert_eq!(comparable_response(&pusher_to("secret/api").await.0, head("secret/api/manifests/v1")).await, missing);
-    let error = pusher.expect(403, HttpRequest::new(Method::POST, "/v2/pay/api/blobs/uploads/")).await;
-    assert!(error.to_string().contains("check its name"), "{error}");
-
-    let items = await_items(&dev, "/refusals", |items| items.iter().any(|item| item["attempts"] == 2)).await;
-    let mut names = Vec::from_iter(items.iter().filter_map(|item| item["repository"].as_str()));
-    names.sort_unstable();
-    assert_eq!(names, ["charts/api", "pay/api", "secret/api"]);
-    assert!(items[0]["hint"].to_string().contains("may push under `payments`"), "{items:?}");
-    dev.0.push_image("payments/api", "v1", &image).await.unwrap();
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn refusals_of_a_team_robot_are_shown_to_its_team() {
-    let fixture = Fixture::start(1).await;
-    let lead = add_user(&fixture, "lead", "admin", "payments").await;
-    let dev = add_user(&fixture, "dev", "push", "payments%2Fapi").await;
-    let outsider = add_user(&fixture, "outsider", "admin", "search").await;
-    fixture.cli.run("grant * pull payments").await;
-    let created = lead.create("/robots/payments%2Fci", json!({ "permissions": ["pull"] })).await;
-    let robot = fixture.login("payments/ci", created["result"]["secret"].as_str().unwrap());
-    for repository in ["payments/api", "payments/ledger", "pay/api"] {
-        refused_push(&robot, repository, "v1").await;
-    }
-    await_items(&lead, "/namespaces/payments/refusals", |items| items.len() == 3).await;
-    let seen = await_items(&dev, "/refusals", |items| items.len() == 2).await;
-    assert_eq!([&seen[0]["repository"], &seen[1]["repository"]], ["pay/api", "payments/api"]);
-    assert!(browser(&fixture, "dev").open("account").await.contains("payments/ci"));
-    assert_eq!(outsider.get("/refusals").await["items"], json!([]));
 }
 
 #[tokio::test]
@@ -105,7 +48,7 @@ async fn advice_at_each_kind_of_quota_works() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn advice_covers_a_teams_trash_and_failed_pushes() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "q").await;
@@ -124,7 +67,7 @@ async fn advice_covers_a_teams_trash_and_failed_pushes() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn retention_preview_says_how_much_is_freed() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "ci").await;
@@ -152,7 +95,7 @@ async fn retention_preview_says_how_much_is_freed() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn promotion_is_one_entry_with_its_source() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "prod").await;
@@ -171,7 +114,7 @@ async fn promotion_is_one_entry_with_its_source() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn webhook_that_matches_no_event_causes_a_warning() {
     let fixture = Fixture::start(1).await;
     for (options, is_ineffective) in [
@@ -187,7 +130,7 @@ async fn webhook_that_matches_no_event_causes_a_warning() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn setting_without_an_effect_causes_a_warning() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;

@@ -3,15 +3,15 @@
 use http::{Method, StatusCode};
 use serde_json::Value::Null;
 use serde_json::{Value, json};
-use tests::client::{HttpRequest, Payload};
+use tests::api::{Api, PASSWORD};
+use tests::client::HttpRequest;
 use tests::cluster::WAIT_TIMEOUT;
+use tests::console::Visitor;
 use tests::image::{Image, Manifest};
 use tests::receiver::Reaction;
 use tests::wait;
 
-use crate::access::access_control::PASSWORD;
-use crate::management::console_admin::visitor::Visitor;
-use crate::management::management_api::fixture::{Api, Fixture, json_of};
+use crate::management::management_api::fixture::Fixture;
 
 const DEPLOY: &str = "/webhooks/payments%2Fdeploy";
 
@@ -27,26 +27,6 @@ pub(super) fn browser(fixture: &Fixture, name: &str) -> Visitor {
 
 async fn push(api: &Api, repository: &str, tag: &str, number: u64) {
     api.0.put_manifest(repository, tag, &Manifest::padded_index(number, 100)).await.expect("a push");
-}
-
-/// Returns the message that the client gets.
-pub(super) async fn refused_push(api: &Api, repository: &str, tag: &str) -> Value {
-    let manifest = Manifest::padded_index(99, 100);
-    let request = HttpRequest::new(Method::PUT, format!("/v2/{repository}/manifests/{tag}"))
-        .header("content-type", manifest.media_type)
-        .payload(Payload::Literal(manifest.body));
-    let response = api.send(request).await;
-    assert_eq!(response.status, 403, "{}", response.text());
-    json_of(&response)["errors"][0]["message"].take()
-}
-
-/// Polls a listing until its items are as expected.
-pub(super) async fn await_items(api: &Api, path: &str, is_expected: impl Fn(&[Value]) -> bool) -> Vec<Value> {
-    wait::until(path, WAIT_TIMEOUT, || async {
-        let items = api.get(path).await["items"].as_array().expect("items").clone();
-        if is_expected(&items) { Ok(items) } else { Err(format!("{items:?}")) }
-    })
-    .await
 }
 
 async fn await_events(fixture: &Fixture, count: usize) -> Vec<Value> {
@@ -132,81 +112,8 @@ async fn team_runs_its_own_webhooks() {
     fixture.cluster.finish().await;
 }
 
-/// Reads a listing one item at a time.
-async fn read_in_pages(api: &Api, path: &str) -> Vec<Value> {
-    let mut items = Vec::new();
-    let mut after = String::new();
-    for _ in 0..100 {
-        let page = api.get(&format!("{path}?limit=1{after}")).await;
-        items.extend(page["items"].as_array().expect("items").iter().cloned());
-        let Some(next) = page["next"].as_str() else { break };
-        after = format!("&after={next}");
-    }
-    items
-}
-
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn developer_and_lead_see_why_a_push_was_refused() {
-    let fixture = Fixture::start(1).await;
-    let lead = add_user(&fixture, "lead", "admin", "payments").await;
-    let dev = add_user(&fixture, "dev", "pull", "payments").await;
-    add_user(&fixture, "search-lead", "admin", "search").await;
-    push(&lead, "payments/api", "v1", 1).await;
-    let upload = HttpRequest::new(Method::POST, "/v2/payments/api/blobs/uploads/");
-    assert_eq!(fixture.anonymous().send(upload.clone()).await.status, 401);
-    assert_eq!(dev.send(upload).await.status, 403);
-    refused_push(&dev, "search/api", "v1").await;
-    refused_push(&dev, "payments/api", "v2").await;
-    let reason = refused_push(&dev, "payments/api", "v2").await;
-
-    let own = await_items(&dev, "/refusals", |items| items.len() == 3 && items[0]["attempts"] == 2).await;
-    assert_eq!([&own[0]["reason"], &own[0]["reference"]], [&reason, &json!("v2")]);
-    assert_eq!(own[0]["admins"], json!(["lead"]));
-    assert_eq!([&own[1]["repository"], &own[1]["admins"]], [&json!("search/api"), &json!([])]);
-    assert_eq!(lead.get("/refusals").await["items"], json!([]));
-    dev.call(403, "GET /namespaces/payments/activity", Null).await;
-
-    let activity = read_in_pages(&lead, "/namespaces/payments/activity").await;
-    let actions = Vec::from_iter(activity.iter().map(|entry| entry["action"].as_str().unwrap()));
-    assert_eq!(actions, ["push.refused", "push.refused", "manifest.push", "grant.set", "grant.set"]);
-    assert_eq!(activity[0]["details"]["reason"], reason);
-    assert!(!json!(activity).to_string().contains("127.0.0.1"), "{activity:?}");
-    assert!(browser(&fixture, "lead").open("namespace/activity?name=payments").await.contains("Push refused"));
-
-    let console = browser(&fixture, "dev");
-    assert!(console.open("account").await.contains("Refused pushes"));
-    assert!(console.open("repository?name=payments/api").await.contains("was refused"));
-    lead.call(200, "PUT /grants/payments/dev", json!({ "permissions": ["pull", "push"] })).await;
-    push(&dev, "payments/api", "v2", 2).await;
-    assert!(!console.open("repository?name=payments/api").await.contains("was refused"));
-    fixture.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn refusals_tell_an_admin_nothing_about_other_namespaces() {
-    let fixture = Fixture::start(1).await;
-    let lead = add_user(&fixture, "lead", "admin", "org%2Fpayments").await;
-    fixture.operator.create("/policies/org", json!({ "quota": { "tags": 1 } })).await;
-    push(&fixture.operator, "org/search/api", "v1", 1).await;
-    let robot = fixture.operator.create("/robots/org%2Fsearch%2Fci", json!({})).await;
-    let robot = fixture.login("org/search/ci", robot["result"]["secret"].as_str().unwrap());
-    refused_push(&robot, "org/payments/api", "v1").await;
-    let told = refused_push(&fixture.operator, "org/payments/api", "v1").await;
-
-    let path = "/namespaces/org%2Fpayments/refusals";
-    let seen = await_items(&lead, path, |items| items.len() == 2).await;
-    assert!(!json!(seen).to_string().contains("search"), "{seen:?}");
-    assert!(told.to_string().contains("in use"), "the operator is told the usage of both teams: {told}");
-    assert!(!seen[0]["reason"].to_string().contains("in use"), "{seen:?}");
-    let all = fixture.operator.get(path).await;
-    assert_eq!(all["items"][1]["account"], "org/search/ci");
-    fixture.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn robot_named_like_an_operator_is_another_actor() {
     let fixture = Fixture::start(1).await;
     push(&fixture.operator, "app", "v1", 1).await;

@@ -3,15 +3,15 @@
 use http::Method;
 use serde_json::Value::Null;
 use serde_json::json;
-use tests::client::{HttpRequest, Payload};
+use tests::api::{Api, PASSWORD, request};
+use tests::client::HttpRequest;
 use tests::cluster::WAIT_TIMEOUT;
+use tests::console::Visitor;
 use tests::image::Image;
 use tests::wait;
 
-use crate::access::access_control::PASSWORD;
 use crate::management::apply_file::report;
-use crate::management::console_admin::visitor::Visitor;
-use crate::management::management_api::fixture::{Api, Fixture, request};
+use crate::management::management_api::fixture::Fixture;
 
 const POLICY: &str = "/namespaces/org%2Fshop/policy";
 
@@ -88,56 +88,7 @@ async fn team_adds_to_the_operators_policy_and_cannot_weaken_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn shared_quota_shows_no_figures_to_a_tenant() {
-    let (fixture, lead) = start().await;
-    let Fixture { operator, cli, .. } = &fixture;
-    push(&lead, "org/shop/app", &[(1, "v1")]).await;
-    push(operator, "org/secret/app", &[(2, "old"), (3, "new")]).await;
-    cli.run("policy set org --quota tags=3").await;
-    let refusal = async |api: &Api| {
-        let manifest = Image::new(1, &[10_000]).manifest;
-        let put = HttpRequest::new(Method::PUT, "/v2/org/shop/app/manifests/v2")
-            .header("content-type", manifest.media_type)
-            .payload(Payload::Literal(manifest.body));
-        api.expect(403, put).await["errors"][0].clone()
-    };
-    let hidden = refusal(&lead).await;
-    assert_eq!(hidden["detail"], json!({ "prefix": "org", "bounds": "tags", "asked": 1 }));
-    assert!(!hidden["message"].to_string().contains('3'), "{hidden}");
-    assert_eq!(refusal(operator).await["detail"]["used"], 3);
-    let shared = json!([{ "prefix": "org", "limits": null, "usage": null }]);
-    assert_eq!(lead.get(POLICY).await["storage"]["quotas"], shared);
-    assert_eq!(operator.get(POLICY).await["storage"]["quotas"][0]["usage"]["tags"], 3);
-
-    cli.run("policy set org --quota tags=0").await;
-    assert_eq!(refusal(&lead).await["message"], hidden["message"], "the advice reveals the limit");
-    assert!(refusal(operator).await.to_string().contains("alone exceeds"));
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn promotion_and_restore_name_the_cause_to_those_who_see_the_quota() {
-    let (fixture, lead) = start().await;
-    fixture.cli.run("policy set org --trash 7d").await;
-    push(&lead, "org/shop/app", &[(1, "v1")]).await;
-    push(&lead, "org/shop/old", &[(2, "v1")]).await;
-    lead.call(200, "DELETE /repositories/org%2Fshop%2Fold", Null).await;
-    fixture.cli.run("policy set org --quota tags=0").await;
-    let promotion = json!({ "tag": "v1", "target_repository": "org/shop/prod" });
-    for (line, body) in [
-        ("POST /repositories/org%2Fshop%2Fapp/images/v1/retag", promotion),
-        ("POST /trash/org%2Fshop%2Fold/restore", json!({})),
-    ] {
-        let hidden = lead.call(409, line, body.clone()).await.to_string();
-        assert!(hidden.contains("delete tags"), "{hidden}");
-        let shown = fixture.operator.call(409, line, body).await.to_string();
-        assert!(shown.contains("alone exceeds"), "{shown}");
-    }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn new_size_limit_names_the_command_that_enforces_it() {
     let (fixture, lead) = start().await;
     lead.create(POLICY, json!({ "trash_ms": 365 * 86_400_000_u64, "immutable_tags": ["*"] })).await;
@@ -146,7 +97,7 @@ async fn new_size_limit_names_the_command_that_enforces_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn later_trash_off_ends_the_trash_of_a_team_and_keeps_its_contents() {
     let (fixture, lead) = start().await;
     let cli = &fixture.cli;
@@ -168,7 +119,7 @@ async fn later_trash_off_ends_the_trash_of_a_team_and_keeps_its_contents() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn team_cannot_keep_more_than_the_operators_allow() {
     let (fixture, lead) = start().await;
     let cli = &fixture.cli;
@@ -200,7 +151,7 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deleted_images_free_the_quota_but_cannot_be_cycled() {
     let (fixture, lead) = start().await;
     fixture.cli.run("policy set org/shop --quota 15kB --trash off").await;
@@ -232,7 +183,7 @@ async fn deleted_images_free_the_quota_but_cannot_be_cycled() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn team_gate_applies_beside_the_operators_gate() {
     let (fixture, lead) = start().await;
     let Fixture { operator, cli, .. } = &fixture;

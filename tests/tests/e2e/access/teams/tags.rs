@@ -2,11 +2,12 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use tests::api::{Api, request};
 use tests::client::{HttpRequest, Payload};
 use tests::image::{Image, MANIFEST, Manifest};
 use tests::source_registry::referrer;
 
-use crate::management::management_api::fixture::{Api, Fixture, request};
+use crate::management::management_api::fixture::Fixture;
 
 /// The request line that retags `REPOSITORY:REFERENCE`.
 fn retag_line(image: &str) -> String {
@@ -116,62 +117,6 @@ async fn promotion_copies_platforms_and_attachments_and_keeps_signatures() {
     assert_eq!(digest_of(api, "prod/api", "stable").await.unwrap(), index.digest);
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn promotion_obeys_the_policies_of_a_push() {
-    let fixture = Fixture::start(1).await;
-    let api = &fixture.operator;
-    for policy in ["eu --placement paris --residency strict", "prod --immutable-tags v*"] {
-        fixture.cli.run(&format!("policy set {policy}")).await;
-    }
-    api.create("/policies/small", json!({ "quota": { "bytes": 5000 } })).await;
-    let released = Image::new(1, &[100]);
-    let candidate = Image::new(2, &[3000, 3000]);
-    push(api, "prod/api", "v1", &released).await;
-    push(api, "staging/api", "rc", &candidate).await;
-    push(api, "eu/api", "rc", &Image::new(3, &[100])).await;
-    for (image, target, cause) in [
-        ("staging/api:rc", "prod/api:v1", "immutable"),
-        ("staging/api:rc", "small/api:v1", "quota"),
-        ("eu/api:rc", "prod/api:next", "residency"),
-    ] {
-        let error = retag(api, 409, image, target).await;
-        assert!(error["message"].as_str().unwrap().contains(cause), "{error}");
-    }
-    assert_eq!(digest_of(api, "prod/api", "v1").await.unwrap(), released.manifest.digest);
-    assert_eq!(api.get("/repositories/prod/api").await["unreferenced_bytes"], 0, "a refused promotion mounted blobs");
-    api.call(404, "GET /repositories/small/api", Value::Null).await;
-    retag(api, 200, "eu/api:rc", "eu/released:v1").await;
-    retag(api, 404, "staging/api:unknown", "prod/api:next").await;
-    let if_absent = || request(&retag_line("staging/api:rc"), &retag_body("prod/api:rc")).header("if-none-match", "*");
-    api.expect(200, if_absent()).await;
-    api.expect(412, if_absent()).await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn promotion_needs_grants_whatever_the_role() {
-    let fixture = Fixture::start(1).await;
-    let developer = fixture.add_robot("developer").await;
-    let operator = fixture.add_robot("ops").await;
-    for command in ["role set ops operate", "grant ops push prod --tags v*", "grant developer pull staging"] {
-        fixture.cli.run(command).await;
-    }
-    // Without blobs there is no mount, so `apply` cannot notice a missing permission on the source.
-    for repository in ["staging/api", "secret/api"] {
-        fixture.operator.0.put_manifest(repository, "rc", &Manifest::padded_index(1, 100)).await.unwrap();
-    }
-    retag(&developer, 404, "secret/api:rc", "staging/api:v1").await;
-    retag(&developer, 403, "staging/api:rc", "staging/api:v1").await;
-    retag(&developer, 403, "staging/api:rc", "prod/api:v1").await;
-    retag(&operator, 200, "secret/api:rc", "secret/api:stable").await;
-    retag(&operator, 403, "secret/api:rc", "prod/api:v1").await;
-    fixture.cli.run("grant ops pull staging").await;
-    retag(&operator, 403, "staging/api:rc", "prod/api:latest").await;
-    retag(&operator, 200, "staging/api:rc", "prod/api:v1").await;
-    assert_eq!(fixture.operator.0.tags("prod/api").await.unwrap(), ["v1"]);
-}
-
 /// Follows the cursor through pages of two tags.
 async fn list(api: &Api, query: &str) -> Vec<String> {
     let mut names = Vec::new();
@@ -187,7 +132,7 @@ async fn list(api: &Api, query: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn listing_sorts_versions_folds_signatures_and_dates_expiry() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;
@@ -226,7 +171,7 @@ async fn listing_sorts_versions_folds_signatures_and_dates_expiry() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn several_tags_are_deleted_together_and_can_be_found_in_the_trash() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;

@@ -1,14 +1,14 @@
 //! What a user of the CLI learns from a mistake, and what they must not learn.
 
 use serde_json::json;
+use tests::api::PASSWORD;
 
 use super::{Machine, url};
-use crate::access::access_control::PASSWORD;
 use crate::management::management_api::fixture::Fixture;
 use crate::registry::in_use::push;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn mistakes_are_named_and_removed_namespaces_are_not() {
     let Fixture { cluster, cli: owner, operator, .. } = Fixture::start(1).await;
     let lead = Machine::new();

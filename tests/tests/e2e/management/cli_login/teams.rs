@@ -1,15 +1,15 @@
 //! What the CLI tells teams: their exports, the settings in effect, and the rights that they lack.
 
 use serde_json::json;
+use tests::api::PASSWORD;
 use tests::image::Image;
 
 use super::{Machine, TEAM_FILE};
-use crate::access::access_control::PASSWORD;
 use crate::management::apply_file::{apply, report};
 use crate::management::management_api::fixture::Fixture;
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn export_changes_nothing_for_any_caller() {
     let fixture = Fixture::start(1).await;
     let cli = &fixture.cli;
@@ -57,7 +57,7 @@ async fn export_changes_nothing_for_any_caller() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cli_shows_a_new_team_nothing_of_a_deleted_repository() {
     let fixture = Fixture::start(1).await;
     let old = Image::new(1, &[10]);
@@ -76,7 +76,7 @@ async fn cli_shows_a_new_team_nothing_of_a_deleted_repository() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn result_states_what_is_in_effect() {
     let fixture = Fixture::start(1).await;
     let api = fixture.add_tenant("payments").await;

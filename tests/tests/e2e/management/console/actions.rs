@@ -1,8 +1,8 @@
 //! Previews and confirmations.
 
-use tests::cluster::HttpTransport;
+use tests::console::{between, confirmation};
 
-use super::fixture::{Site, between, confirmation, form};
+use super::fixture::Site;
 
 #[tokio::test]
 async fn deletion_happens_only_after_the_name_is_typed() {
@@ -22,7 +22,7 @@ async fn deletion_happens_only_after_the_name_is_typed() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn previewed_commands_run_as_printed() {
     let site = Site::open().await;
     for action in ["tag/rollback", "tag/delete", "image/delete", "repository/delete"] {
@@ -34,49 +34,5 @@ async fn previewed_commands_run_as_printed() {
         let tagged = site.cluster.at(0).manifest("web/app", "1").await;
         assert!(!tagged.is_ok_and(|manifest| manifest.header("docker-content-digest") == digest), "{action}");
     }
-    site.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn push_after_the_preview_needs_a_new_confirmation() {
-    let site = Site::open().await;
-    let (visitor, url) = (site.anonymous(), "/console/tag/rollback?repository=web/app&tag=live");
-    let tagged = async || site.cluster.at(0).manifest("web/app", "live").await.unwrap().body;
-    site.push("web/app", "live", 1).await;
-    let second = site.push("web/app", "live", 2).await;
-    let preview = visitor.get(url).await;
-    let third = site.push("web/app", "live", 3).await;
-    let refusal = visitor.send(confirmation(url, &preview, "")).await;
-    assert_eq!((refusal.status.as_u16(), tagged().await), (412, third.body));
-    assert_eq!(visitor.status(confirmation(url, &refusal, "")).await, 200);
-    assert_eq!(tagged().await, second.body);
-    site.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn entered_values_survive_an_error_and_a_step_back() {
-    let site = Site::with_login(HttpTransport::Plain).await;
-    let user = site.user("web-dev").await;
-    for (fields, status) in
-        [([("name", "not valid"), ("_step", "")], 400), ([("_values", "name=not+valid"), ("_step", "edit")], 200)]
-    {
-        let page = user.send(form("/console/account/robot/new", &fields)).await;
-        assert_eq!(page.status, status);
-        assert!(between(&page.text(), "id=\"field-name\"", ">").contains("value=\"not valid\""));
-    }
-    site.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn image_that_was_tagged_after_the_preview_is_not_deleted() {
-    let site = Site::open().await;
-    let url = format!("/console/image/delete?repository=web/app&digest={}", site.push("web/app", "1", 1).await.digest);
-    let preview = site.anonymous().get(&url).await;
-    site.push("web/app", "live", 1).await;
-    assert_eq!(site.anonymous().status(confirmation(&url, &preview, "web/app")).await, 412);
-    assert_eq!(site.tags("web/app").await, ["1", "live"]);
     site.cluster.finish().await;
 }

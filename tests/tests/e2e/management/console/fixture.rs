@@ -4,11 +4,12 @@ use std::process::Stdio;
 
 use http::Method;
 use tests::binaries;
-use tests::client::{Client, HttpRequest, HttpResponse, Payload, StreamingResponse};
+use tests::client::{Client, HttpRequest, HttpResponse, StreamingResponse};
 use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
+use tests::console::{encode, form};
 use tests::image::{Image, Manifest};
 use tests::operator::Operator;
-use tokio::io::AsyncWriteExt;
+use tokio::io::AsyncWriteExt as _;
 
 const PASSWORD: &str = "a password for tests only";
 
@@ -127,26 +128,4 @@ impl LiveView {
     pub(super) async fn next_update(&mut self) -> String {
         self.until("event: update").await
     }
-}
-
-pub(super) fn encode(text: &str) -> String {
-    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
-}
-
-pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
-    let found = text.split_once(start).and_then(|(_, rest)| rest.split_once(end));
-    found.unwrap_or_else(|| panic!("no {start} in {text}")).0
-}
-
-pub(super) fn form(url: &str, fields: &[(&str, &str)]) -> HttpRequest {
-    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
-    let request = HttpRequest::new(Method::POST, url).header("content-type", "application/x-www-form-urlencoded");
-    request.payload(Payload::Literal(fields.join("&").into()))
-}
-
-/// What a browser sends when the user confirms `preview`.
-pub(super) fn confirmation(url: &str, preview: &HttpResponse, typed_name: &str) -> HttpRequest {
-    let hidden = |name| between(&preview.text(), &format!("name=\"{name}\" value=\""), "\"").replace("&amp;", "&");
-    let (values, version) = (hidden("_values"), hidden("_version"));
-    form(url, &[("_step", "apply"), ("_values", &values), ("_version", &version), ("_confirm", typed_name)])
 }

@@ -1,13 +1,14 @@
 //! Live updates.
 
 use tests::cluster::{Cluster, HttpTransport, Options};
+use tests::console::form;
 
-use super::fixture::{Site, form};
+use super::fixture::Site;
 
 const LIST: &str = "/console/repositories?view=list";
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn tenant_gets_no_update_about_another_tenant() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let (tenant, auditor) = (site.user("web-dev").await, site.user("auditor").await);
@@ -41,7 +42,7 @@ async fn open_page_loses_a_repository_with_its_grant() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn logout_ends_the_streams_of_that_session_only() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let (staying, leaving) = (site.user("web-dev").await, site.log_in("web-dev").await);
@@ -54,7 +55,7 @@ async fn logout_ends_the_streams_of_that_session_only() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn heartbeats_continue_until_shutdown_ends_the_stream() {
     let mut site = Site::open().await;
     let visitor = site.anonymous();
@@ -67,7 +68,7 @@ async fn heartbeats_continue_until_shutdown_ends_the_stream() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn stream_ends_once_the_permissions_are_too_stale() {
     let settings = vec![("http.stale_permissions_max", "\"1s\"".to_owned())];
     let mut site = Site { cluster: Cluster::start(2, Options { login: true, settings, ..Options::default() }).await };

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::json;
+use tests::api::request;
+use tests::api::tenants::source_with_image;
 use tests::client::HttpResponse;
 use tests::cluster::HttpTransport;
+use tests::console::{confirmation, form};
 
-use super::fixture::{Site, Visitor, confirmation, form};
-use crate::management::management_api::fixture::{add_commands, request, source_with_image};
+use super::fixture::{Site, Visitor};
+use crate::management::management_api::fixture::add_commands;
 
 /// Who gets the page.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]

@@ -2,13 +2,14 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tests::api::{json_of, request, without};
 use tests::cluster::WAIT_TIMEOUT;
+use tests::console::{Visitor, code_after, unescape};
 use tests::image::Manifest;
 use tests::{binaries, environment, wait};
 
 use crate::management::apply_file::apply;
-use crate::management::console_admin::visitor::{Visitor, code_after, unescape};
-use crate::management::management_api::fixture::{Fixture, json_of, request, without};
+use crate::management::management_api::fixture::Fixture;
 use crate::management::policy_previews::{lines, plain};
 
 /// What an export lacks: listings, and those fields of their items that are equal in every cluster.

@@ -83,7 +83,7 @@ async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn preview_of_a_copy_names_no_hidden_repository() {
     let fixture = Fixture::start(1).await;
     let tenant = fixture.add_robot("ci").await;
@@ -120,7 +120,7 @@ async fn copy_is_previewed_while_one_of_three_regions_is_down() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn grpc_dry_run_needs_a_change_and_its_role() {
     let fixture = Fixture::start(1).await;
     let region = &fixture.cluster.regions[0];

@@ -21,7 +21,7 @@ async fn single_manifest_shows_its_platform_and_who_pushed_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn attachments_are_found_in_referrers_tags_and_the_index() {
     let test = Fixture::open().await;
     let image = test.push("app", 1).await.manifest;
@@ -66,7 +66,7 @@ async fn attachments_are_found_in_referrers_tags_and_the_index() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deleting_an_index_would_not_free_a_platform_that_has_its_own_tag() {
     let test = Fixture::open().await;
     let (tagged, untagged) = (test.push("app:amd64", 1).await, test.push("app", 2).await);
@@ -78,7 +78,7 @@ async fn deleting_an_index_would_not_free_a_platform_that_has_its_own_tag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn sparse_manifest_reveals_no_blob_of_another_repository() {
     let test = Fixture::open().await;
     let manifest = test.push("other:v1", 1).await.manifest;

@@ -9,7 +9,7 @@ use tests::registry::Registry;
 use super::{BASE_BYTES, Fixture, columns, get, own_bytes, send, size, timeless};
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn shared_layer_counts_once_at_every_level() {
     let test = Fixture::open().await;
     test.cli.run("policy set team --quota 1GB").await;
@@ -31,7 +31,7 @@ async fn shared_layer_counts_once_at_every_level() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn updated_index_equals_a_rebuilt_one() {
     let mut test = Fixture::open().await;
     let read = async |client: &Registry| {
@@ -57,7 +57,7 @@ async fn updated_index_equals_a_rebuilt_one() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn another_tenants_pushes_change_no_answer() {
     let test = Fixture::with_login().await;
     test.cli.run("policy set team --quota 1GB").await;
@@ -86,7 +86,7 @@ async fn another_tenants_pushes_change_no_answer() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pages_of_the_api_add_up_to_the_cli_listing() {
     let test = Fixture::open().await;
     for (seed, name) in (1..).zip(["app:b", "app:C", "app:a", "app-2:a", "app/web:a"]) {
@@ -143,7 +143,7 @@ async fn search_finds_names_tags_and_digests() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn anonymous_search_answers_docker_and_sends_podman_to_the_catalog() {
     let test = Fixture::with_login().await;
     test.cli.run("grant * pull public").await;

@@ -22,7 +22,7 @@ fn first_tags(page: &Value) -> String {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_kind_of_use_keeps_an_image_off_the_list() {
     let test = Fixture::open().await;
     let mut old = Vec::new();
@@ -62,7 +62,7 @@ async fn every_kind_of_use_keeps_an_image_off_the_list() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn window_longer_than_the_counting_is_pointed_out() {
     let test = Fixture::open().await;
     test.push("app:v1", 1).await;

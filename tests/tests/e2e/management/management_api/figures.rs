@@ -1,10 +1,11 @@
 //! The API and `cluster-cli --json` report the same figures.
 
 use serde_json::Value;
+use tests::api::without;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::wait;
 
-use super::fixture::{Fixture, without};
+use super::fixture::Fixture;
 
 /// A path and a JSON pointer into its response; a command and a pointer into the list of its output lines; and the
 /// fields to compare, or nothing for all.

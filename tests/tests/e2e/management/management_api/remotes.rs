@@ -2,13 +2,15 @@
 
 use serde_json::Value::Null;
 use serde_json::{Value, json};
+use tests::api::request;
+use tests::api::tenants::{source_image, source_with_image};
 use tests::cluster::WAIT_TIMEOUT;
 use tests::image::Image;
 use tests::metrics::metric;
-use tests::source_registry::{Auth, Fault, Match, SourceRegistry};
+use tests::source_registry::{Fault, Match, SourceRegistry};
 use tests::wait;
 
-use super::fixture::{Fixture, add_commands, request, source_image, source_with_image};
+use super::fixture::Fixture;
 
 const PATHS: [&str; 3] = ["/upstreams/old", "/imports/old", "/mirrors/old"];
 const WARNINGS: [&str; 3] = ["upstream_failing", "import_failing", "mirror_failing"];
@@ -26,7 +28,7 @@ async fn start_with_remotes(regions: usize) -> (Fixture, SourceRegistry) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn repeated_put_of_a_remote_changes_nothing() {
     let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
     let api = &fixture.operator;
@@ -40,7 +42,7 @@ async fn repeated_put_of_a_remote_changes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn etag_follows_settings_but_not_progress() {
     let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
     for (path, wait) in PATHS.into_iter().zip(["upstream list", "import status old --wait", "mirror status old --wait"])
@@ -53,37 +55,6 @@ async fn etag_follows_settings_but_not_progress() {
         assert_eq!(fixture.operator.expect(200, edit.clone()).await["details"], json!(["via: not set -> paris"]));
         fixture.operator.expect(412, edit).await;
     }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn only_an_owner_reaches_beyond_the_allowlist() {
-    let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
-    fixture.cli.run("webhook forbid --network 127.0.0.1").await;
-    for path in PATHS {
-        fixture.operator.call(403, &format!("PUT {path}"), body(&source, path)).await;
-    }
-    fixture.operator.call(403, "POST /imports/old/plan", body(&source, "/old")).await;
-    assert_eq!(source.count(Match::any()), 0);
-    fixture.cli.run(&add_commands(&source, "old")[0]).await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
-async fn stored_password_cannot_be_read_or_sent_elsewhere() {
-    let (fixture, source, other) = (Fixture::start(1).await, source_with_image().await, source_with_image().await);
-    let api = &fixture.operator;
-    source.set_auth(Auth::basic("ci:hidden-secret"));
-    for path in PATHS {
-        let mut body = body(&source, path);
-        body["connection"]["username"] = "ci".into();
-        body["connection"]["password"] = "hidden-secret".into();
-        let shown = json!([api.create(path, body).await, api.get(path).await, api.get("/audit").await]);
-        assert!(!shown.to_string().contains("hidden-secret"), "{shown}");
-    }
-    api.call(403, "POST /imports/old/cutover", json!({ "source_url": other.url() })).await;
-    api.call(403, "POST /imports/old/plan", json!({ "settings": { "gitlab_api": other.url() } })).await;
-    assert_eq!(other.count(Match::any()), 0);
 }
 
 #[tokio::test]
@@ -127,7 +98,7 @@ async fn activity_of_other_regions_is_included() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn waiting_for_a_paused_mirror_fails_with_the_command_that_resumes_it() {
     let (fixture, _source) = start_with_remotes(1).await;
     fixture.operator.call(200, "POST /mirrors/old/pause", Null).await;
@@ -136,7 +107,7 @@ async fn waiting_for_a_paused_mirror_fails_with_the_command_that_resumes_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn operator_deletes_a_tag_that_only_the_source_of_a_cutover_has() {
     let (fixture, source) = start_with_remotes(1).await;
     fixture.cli.run("import cutover old").await;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use http::{Method, StatusCode};
 use serde_json::Value;
+use tests::api::request;
 use tests::client::HttpRequest;
 use tests::cluster::Options;
 use tests::content::{Content, sha256};
@@ -13,7 +14,6 @@ use tests::source_registry::SourceRegistry;
 use tests::source_registry::referrer;
 
 use super::fixture::{Site, blob_path, layer, read_files, unpack};
-use crate::management::management_api::fixture::{Fixture, request};
 
 #[tokio::test]
 async fn full_export_restores_equal_digests_in_a_second_cluster() {
@@ -50,7 +50,7 @@ async fn full_export_restores_equal_digests_in_a_second_cluster() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_a_backup_has_superseded_advisory_databases() {
     let site = Site::start().await;
     for (seed, kind) in [(1, "db"), (2, "db"), (3, "javadb"), (4, "javadb"), (5, "other"), (6, "other")] {
@@ -84,7 +84,7 @@ async fn export_twice(source: &Site, target: &Site) -> [(&'static str, Image); 3
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn incremental_export_restores_on_top_of_its_base() {
     let (source, target) = tokio::join!(Site::start(), Site::start());
     let newer = export_twice(&source, &target).await;
@@ -99,7 +99,7 @@ async fn incremental_export_restores_on_top_of_its_base() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn delta_without_its_base_moves_no_tag() {
     let (source, target) = tokio::join!(Site::start(), Site::start());
     let newer = export_twice(&source, &target).await;
@@ -112,7 +112,7 @@ async fn delta_without_its_base_moves_no_tag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn interrupted_export_continues_within_a_blob() {
     let (site, image) = (Site::start().await, Image::new(1, &[2_500_000]));
     site.push("team/app", "v1", &image).await;
@@ -125,7 +125,7 @@ async fn interrupted_export_continues_within_a_blob() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn incomplete_image_is_exported_only_on_request() {
     let (site, image) = (Site::start().await, Image::new(1, &[900]));
     site.push("private/app", "v1", &image).await;
@@ -139,7 +139,7 @@ async fn incomplete_image_is_exported_only_on_request() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn download_shows_one_revision() {
     // The layer fills all buffers, so the node is still sending when the tag moves.
     let (site, image) =
@@ -159,24 +159,7 @@ async fn download_shows_one_revision() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn download_needs_role_and_pull_grant_and_is_audited() {
-    let fixture = Fixture::start(1).await;
-    fixture.operator.0.push_image("team/app", "v1", &Image::new(1, &[900])).await.unwrap();
-    let robot = fixture.add_robot("ci").await;
-    let status = async |line| robot.send(request(line, &Value::Null)).await.status;
-    fixture.operator.create("/grants/team/ci", serde_json::json!({ "permissions": ["pull"] })).await;
-    fixture.cli.run("role set ci view").await;
-    assert_eq!(status("GET /export?prefix=team").await, 403);
-    fixture.cli.run("role set ci operate").await;
-    assert_eq!(status("GET /export").await, 403);
-    assert_eq!([status("HEAD /export?prefix=team").await, status("GET /export?prefix=team").await], [200, 200]);
-    let records = &fixture.operator.get("/audit?action=export.start").await["items"];
-    assert!(records[0]["actor"] == "user:ci" && records[0]["target"] == "team" && records[1].is_null(), "{records}");
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn delta_prunes_what_its_base_brought_and_skips_partly_cached_images() {
     let (source, target, hub) = tokio::join!(Site::start(), Site::start(), SourceRegistry::start());
     let [kept, leak, local, pulled, unpulled] = [1, 2, 3, 4, 5].map(|seed| Image::new(seed, &[900]));

@@ -24,7 +24,7 @@ fn layout(images: &[(Option<&str>, &Image)]) -> Files {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn entries_without_a_repository_go_to_the_name_of_the_job() {
     let (site, [tagged, unnamed]) = (Site::start().await, [1, 2].map(|seed| Image::new(seed, &[900])));
     write_files(&site.path("images"), &layout(&[(Some("v1"), &tagged), (None, &unnamed)]));
@@ -37,7 +37,7 @@ async fn entries_without_a_repository_go_to_the_name_of_the_job() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unusable_files_are_named_and_other_images_are_imported() {
     let site = Site::start().await;
     let images = [(1, "good"), (2, "link"), (3, "directory"), (4, "missing"), (5, "no-manifest")]
@@ -67,7 +67,7 @@ async fn delta_with_a_wrong_hash_cannot_link_the_blob_of_another_repository() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn refusal_prints_the_lines_that_permit_a_directory() {
     let (site, image) = (Site::start().await, Image::new(1, &[900]));
     let outside = site.cluster.directory().join("images").display().to_string();

@@ -69,7 +69,7 @@ async fn assert_built(site: &Site, repository: &str, tag: &str, blobs: &[&Blob])
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn docker_archive_gets_computed_manifests_and_one_broken_image_fails_alone() {
     let site = Site::start().await;
     let [app, packed, corrupt] = [1, 2, 3].map(|seed| Image::new(seed, &[900]));
@@ -103,7 +103,7 @@ async fn docker_archive_gets_computed_manifests_and_one_broken_image_fails_alone
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn manifests_outside_the_index_keep_their_digests() {
     let site = Site::start().await;
     let [named, unnamed] = [1, 2].map(|seed| Image::new(seed, &[900]));
@@ -148,7 +148,7 @@ async fn cosign_finds_its_signatures_attestations_and_bundles() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn export_of_one_platform_names_the_command_that_accepts_it() {
     let site = Site::start().await;
     let [present, absent] = [1, 2].map(|seed| Image::new(seed, &[900]));

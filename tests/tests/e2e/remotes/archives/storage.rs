@@ -78,7 +78,7 @@ impl Storage {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn directory_import_copies_all_intact_manifests_and_names_broken_blobs() {
     let (site, storage) = (Site::start().await, Storage::new());
     write_files(&site.path("old"), &storage.files);
@@ -105,7 +105,7 @@ async fn bucket_import_copies_all_intact_manifests_and_names_broken_blobs() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn push_times_survive_import_and_export() {
     let (site, mut files) = (Site::start().await, Files::new());
     store(&mut files, "app", Some("v1"), &Image::new(1, &[900]));
@@ -120,7 +120,7 @@ async fn push_times_survive_import_and_export() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn stored_tags_are_reported_as_not_checked_and_can_be_left_out() {
     let site = Site::start().await;
     let [stale, current] = [1, 2].map(|seed| Image::new(seed, &[900]));

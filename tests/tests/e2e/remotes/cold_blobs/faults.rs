@@ -106,7 +106,7 @@ async fn blob_whose_only_holder_is_down_is_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn response_continues_from_the_upstream_when_the_only_replica_is_corrupt() {
     let fixture = Fixture::start(1).await;
     fixture.pull(0, "hub/app").await;
@@ -135,23 +135,8 @@ async fn region_without_a_quorum_serves_a_cold_blob_and_records_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn blob_beyond_the_quota_is_served_without_being_kept() {
-    let fixture = Fixture::start(1).await;
-    fixture.run("policy set hub --quota 100kB").await;
-    fixture.pull(0, "hub/app").await;
-    fixture.source.inject(Match::blobs(), Fault::Status(500));
-    wait::until("the download to be dropped", WAIT_TIMEOUT, || async {
-        let status = fixture.status(Method::GET, "hub/app").await;
-        if status == StatusCode::SERVICE_UNAVAILABLE { Ok(()) } else { Err(status.to_string()) }
-    })
-    .await;
-    assert_eq!(fixture.cluster.regions[0].files("blobs/data").len(), 0);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn blob_larger_than_the_quota_is_served_without_using_the_disk() {
+#[ignore = "runs by area"]
+async fn blob_beyond_the_quota_is_served_without_using_the_disk() {
     let fixture = Fixture::start(1).await;
     fixture.run("policy set hub --quota 100kB").await;
     let gate = fixture.hold();
@@ -159,6 +144,14 @@ async fn blob_larger_than_the_quota_is_served_without_using_the_disk() {
     await_spools(&fixture, 0).await;
     drop(gate);
     pull.finish().await.unwrap();
+
+    fixture.source.inject(Match::blobs(), Fault::Status(500));
+    wait::until("the download to be dropped", WAIT_TIMEOUT, || async {
+        let status = fixture.status(Method::GET, "hub/app").await;
+        if status == StatusCode::SERVICE_UNAVAILABLE { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
+    assert_eq!(fixture.cluster.regions[0].files("blobs/data").len(), 0);
 }
 
 /// Waits until the regions together have this many downloads in their staging directories.
@@ -204,7 +197,7 @@ async fn running_download_ends_when_residency_bars_its_region() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn region_with_a_full_disk_proxies_the_blob() {
     let mut fixture = Fixture::start(1).await;
     fixture.cluster.stop(0).await;
@@ -220,7 +213,7 @@ async fn region_with_a_full_disk_proxies_the_blob() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn denied_blob_is_not_reported_as_missing() {
     let fixture = Fixture::start(1).await;
     fixture.source.set_auth(Auth::anonymous_bearer());

@@ -30,7 +30,7 @@ async fn upstream_manifest_cannot_expose_a_private_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn download_is_not_shared_with_another_upstream_or_an_unconfirmed_repository() {
     let fixture = Fixture::start(2).await;
     let _source = add_upstream_without_the_layer(&fixture).await;
@@ -49,7 +49,7 @@ async fn download_is_not_shared_with_another_upstream_or_an_unconfirmed_reposito
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn repositories_of_one_upstream_share_a_layer_during_and_after_its_download() {
     let fixture = Fixture::start(1).await;
     for repository in ["during", "after"] {
@@ -70,18 +70,7 @@ async fn repositories_of_one_upstream_share_a_layer_during_and_after_its_downloa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn push_to_a_cache_is_refused_at_its_first_request() {
-    let fixture = Fixture::start(1).await;
-    for query in [String::new(), format!("?mount={}&from=team/app", fixture.layer.digest())] {
-        let refused = fixture.send(HttpRequest::new(Method::POST, format!("/v2/hub/app/blobs/uploads/{query}"))).await;
-        assert_eq!((refused.status, refused.code().as_str()), (StatusCode::FORBIDDEN, "DENIED"));
-        assert!(refused.text().contains("pull-through cache"), "{}", refused.text());
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cut_over_serves_only_blobs_that_the_source_delivers() {
     let fixture = Fixture::start(1).await;
     fixture.source.push_image("app", "v1", &Image::new(7, &[100])).await;

@@ -39,7 +39,7 @@ async fn sixty_cold_pulls_in_three_regions_cost_one_download() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn stalled_and_departed_clients_do_not_hold_up_the_download() {
     // The layer exceeds what the stalled client's socket can buffer.
     let fixture = Fixture { layer: Content::new(2, 24 << 20), ..Fixture::start(1).await };
@@ -55,7 +55,7 @@ async fn stalled_and_departed_clients_do_not_hold_up_the_download() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cold_head_asks_the_upstream_and_downloads_nothing() {
     let fixture = Fixture::start(1).await;
     let head = fixture.send(fixture.request(Method::HEAD, "hub/app")).await;
@@ -66,7 +66,7 @@ async fn cold_head_asks_the_upstream_and_downloads_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cold_range_is_served_from_the_whole_download() {
     let fixture = Fixture::start(1).await;
     let (gate, get) = (fixture.hold(), |range| fixture.request(Method::GET, "hub/app").header("range", range));
@@ -78,6 +78,7 @@ async fn cold_range_is_served_from_the_whole_download() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn open_range_streams_during_the_download() {
     let fixture = Fixture::start(1).await;
     let gate = fixture.hold();
@@ -95,7 +96,7 @@ async fn open_range_streams_during_the_download() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unverified_range_does_not_wait_for_the_download() {
     let fixture = Fixture::start(1).await;
     fixture.add_upstream("lazy", &fixture.source, "--unverified-ranges").await;
@@ -105,7 +106,7 @@ async fn unverified_range_does_not_wait_for_the_download() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn via_region_downloads_for_the_others() {
     let mut fixture = Fixture::start(2).await;
     fixture.add_upstream("routed", &fixture.source, &format!("--via {}", fixture.cluster.regions[1].name)).await;
@@ -121,7 +122,7 @@ async fn via_region_downloads_for_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn requests_beyond_the_download_limit_wait_without_blocking_other_upstreams() {
     let fixture = &Fixture::start(1).await;
     fixture.add_upstream("second", &fixture.source, "").await;

@@ -46,7 +46,7 @@ impl Fleet {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn reverted_centre_that_has_passed_its_old_revision_only_adds_tags_until_resume() {
     let mut fleet = Fleet::with_flags("--follow --prune").await;
     let old = fleet.release("prod", 1).await;
@@ -129,7 +129,7 @@ async fn stale_node_moves_no_tag_back_and_raises_no_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn reverted_site_catches_up() {
     let mut fleet = Fleet::start().await;
     fleet.release("prod", 1).await;
@@ -142,7 +142,7 @@ async fn reverted_site_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn single_deletions_share_a_budget_that_survives_a_crash() {
     let mut fleet = Fleet::with_flags("--follow --prune").await;
     let first = fleet.release("a", 1).await;
@@ -166,7 +166,7 @@ async fn single_deletions_share_a_budget_that_survives_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn old_release_stays_until_the_new_one_fits() {
     let fleet = Fleet::with_flags("--follow --prune").await;
     let old = fleet.release("v1", 1).await;
@@ -188,7 +188,7 @@ async fn old_release_stays_until_the_new_one_fits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn services_that_are_released_together_are_pruned_also_after_a_crash() {
     let services = ["fleet/a", "fleet/b", "fleet/c", "fleet/d"];
     let release = async |central: &Cluster, version: u64| {

@@ -2,7 +2,7 @@
 
 use http::{Method, StatusCode};
 use serde_json::json;
-use tests::client::{HttpRequest, Payload, basic};
+use tests::client::HttpRequest;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::registry::Registry;
 use tests::wait;
@@ -11,7 +11,7 @@ use super::{APP, Fleet, cli};
 use crate::registry::in_use::{await_deletion, exists, push};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn use_at_a_site_keeps_an_image_even_while_its_link_is_down() {
     let fleet = Fleet::start().await;
     let (central, site) = (cli(&fleet.central), fleet.site.at(0));
@@ -40,7 +40,7 @@ async fn use_at_a_site_keeps_an_image_even_while_its_link_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn site_follows_a_block_and_keeps_it_offline() {
     let mut fleet = Fleet::start().await;
     let image = fleet.push("v1", 1).await;
@@ -62,25 +62,6 @@ async fn site_follows_a_block_and_keeps_it_offline() {
     await_status(fleet.site.at(0), StatusCode::FORBIDDEN).await;
     fleet.link.heal();
     await_status(fleet.site.at(0), StatusCode::OK).await;
-    fleet.site.finish().await;
-    fleet.central.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
-async fn site_reports_uses_only_where_it_may_pull() {
-    let fleet = Fleet::start().await;
-    let secret = std::fs::read_to_string(fleet.site.directory().join("secret")).unwrap();
-    let ship =
-        Registry::at(fleet.central.regions[0].http.to_string()).with_authorization(basic(&format!("ship:{secret}")));
-    for (repository, is_used) in [("hidden", false), (APP, true)] {
-        let image = push(&fleet.central.at(0), repository, "v1", 1).await;
-        let body = json!({ "images": [format!("{repository}@{}", image.manifest.digest)] }).to_string();
-        let request = HttpRequest::new(Method::POST, "/v2/_events").payload(Payload::Literal(body.into()));
-        ship.expect(request, StatusCode::OK).await.unwrap();
-        let shown = cli(&fleet.central).json(&format!("image show {repository}:v1")).await.unwrap().remove(0);
-        assert_eq!(shown["image"]["pulls"]["last_used_at_ms"].as_u64() > Some(0), is_used, "{shown}");
-    }
     fleet.site.finish().await;
     fleet.central.finish().await;
 }

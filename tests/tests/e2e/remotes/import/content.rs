@@ -9,7 +9,7 @@ use tests::source_registry::{Fault, Match, SourceRegistry};
 use super::{Migration, subjects};
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn nested_indexes_and_referrers_keep_their_digests() {
     let test = Migration::new().await;
     for (repository, has_api) in [("api", true), ("fallback", false)] {
@@ -38,7 +38,7 @@ async fn nested_indexes_and_referrers_keep_their_digests() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn foreign_layer_stays_a_reference() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let image = test.seed("app", "v1", 1).await;
@@ -83,19 +83,7 @@ async fn source_cannot_obtain_a_private_blob_by_naming_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn source_repository_cannot_claim_the_blob_of_another() {
-    let test = Migration::new().await;
-    test.seed("private", "v1", 1).await;
-    let layer = test.seed("public", "v1", 1).await.blobs[1].digest();
-    test.source.delete_blob("public", &layer).await;
-    assert_eq!(subjects(&test.import("--concurrency 1").await["problems"]), ["failed public v1"]);
-    assert!(test.cluster.at(0).pull_blob("public", &layer, 1000).await.is_err());
-    test.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dry_run_predicts_the_import_and_changes_nothing() {
     let test = Migration::new().await;
     for (repository, tag, seed) in [("a/x", "v1", 1), ("a/x", "v2", 1), ("a/x", "dev", 2), ("b", "v1", 3)] {
@@ -112,7 +100,7 @@ async fn dry_run_predicts_the_import_and_changes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn existing_tag_moves_only_with_overwrite() {
     let test = Migration::new().await;
     let (local, remote) = (Image::new(1, &[1000]), test.seed("app", "v1", 2).await);

@@ -46,7 +46,7 @@ impl Migration {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn partial_download_survives_a_crash_but_not_its_import() {
     let mut test = Migration::new().await;
     let (image, downloads) = test.seed_large("v1", 1).await;
@@ -71,7 +71,7 @@ async fn partial_download_survives_a_crash_but_not_its_import() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn layer_beyond_the_quota_fails_before_its_bytes_arrive() {
     let test = Migration::new().await;
     test.cli.run("policy set app --quota 100kB").await;
@@ -85,7 +85,7 @@ async fn layer_beyond_the_quota_fails_before_its_bytes_arrive() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn attempts_that_make_progress_never_fail_an_image() {
     let test = Migration::new().await;
     let (image, downloads) = test.seed_large("v1", 1).await;
@@ -130,7 +130,7 @@ async fn finished_blobs_do_not_expire_during_a_slow_download() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn bandwidth_of_zero_holds_downloads_until_it_is_raised() {
     let test = Migration::new().await;
     let image = test.seed("app", "v1", 1).await;

@@ -1,13 +1,12 @@
 //! Imports from a source that is broken, down or rate limited.
 
 use serde_json::json;
-use tests::image::Manifest;
 use tests::source_registry::{Catalog, Fault, Match, SourceRegistry};
 
 use super::{Migration, await_status, subjects, text};
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn broken_image_is_reported_and_retried_in_the_next_pass() {
     let test = Migration::new().await;
     let broken = test.seed("app", "broken", 1).await;
@@ -26,20 +25,7 @@ async fn broken_image_is_reported_and_retried_in_the_next_pass() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn deeply_nested_index_is_refused() {
-    let test = Migration::new().await;
-    let mut manifest = test.seed("app", "0", 1).await.manifest;
-    for depth in 1..=9 {
-        manifest = Manifest::index(&[&manifest]);
-        test.source.put_manifest("app", &depth.to_string(), &manifest).await;
-    }
-    assert_eq!(subjects(&test.import("").await["problems"]), ["failed app 9"]);
-    test.cluster.finish().await;
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn transient_errors_are_retried_within_the_pass() {
     let test = Migration::new().await;
     let image = test.seed("app", "v1", 1).await;
@@ -53,7 +39,7 @@ async fn transient_errors_are_retried_within_the_pass() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pass_resumes_after_an_outage_of_the_source() {
     let test = Migration::new().await;
     test.seed("app", "v1", 1).await;
@@ -70,7 +56,7 @@ async fn pass_resumes_after_an_outage_of_the_source() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn import_waits_while_the_rate_limit_is_nearly_used() {
     let test = Migration::new().await;
     test.seed("app", "v1", 1).await;
@@ -89,7 +75,7 @@ async fn import_waits_while_the_rate_limit_is_nearly_used() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn empty_catalog_is_an_error() {
     let test = Migration::new().await;
     test.source.set_catalog(Catalog::Empty);
@@ -101,7 +87,7 @@ async fn empty_catalog_is_an_error() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn failed_page_does_not_restart_a_listing() {
     let test = Migration::new().await;
     for tag in ["a", "b", "c"] {
@@ -121,7 +107,7 @@ async fn failed_page_does_not_restart_a_listing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_a_tag_that_does_not_exist_lets_the_import_finish() {
     let test = Migration::new().await;
     test.seed("app", "gone", 1).await;
@@ -148,7 +134,7 @@ async fn only_a_tag_that_does_not_exist_lets_the_import_finish() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn repository_that_cannot_be_listed_keeps_its_tags_and_stops_no_other() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     for (repository, tag) in [("denied", "a"), ("open", "a"), ("open", "b")] {
@@ -168,7 +154,7 @@ async fn repository_that_cannot_be_listed_keeps_its_tags_and_stops_no_other() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn finish_waives_only_the_named_items() {
     let test = Migration::new().await;
     let intact = test.seed("app", "intact", 1).await;

@@ -7,7 +7,7 @@ use tests::source_registry::{Fault, Match, SourceRegistry};
 use super::{Migration, await_status, subjects, text};
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn verify_reports_each_difference_and_copies_nothing() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let signed = test.seed("app", "signed", 1).await;
@@ -30,7 +30,7 @@ async fn verify_reports_each_difference_and_copies_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn finish_with_differences_needs_force() {
     let test = Migration::new().await;
     let image = test.seed("app", "v1", 1).await;
@@ -42,7 +42,7 @@ async fn finish_with_differences_needs_force() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn finish_copies_the_rest_from_the_second_address_and_keeps_local_pushes() {
     let test = Migration::new().await;
     let old = test.seed("app", "v1", 1).await;
@@ -61,7 +61,7 @@ async fn finish_copies_the_rest_from_the_second_address_and_keeps_local_pushes()
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn resumed_import_continues_from_its_checkpoint() {
     let test = Migration::new().await;
     for number in 1..=3 {
@@ -78,7 +78,7 @@ async fn resumed_import_continues_from_its_checkpoint() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cancel_keeps_the_images_and_allows_pushes() {
     let test = Migration::new().await;
     let image = test.seed("app", "v1", 1).await;
@@ -91,6 +91,7 @@ async fn cancel_keeps_the_images_and_allows_pushes() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn scheduled_mirror_follows_the_source() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     test.seed("app", "latest", 1).await;
@@ -121,7 +122,7 @@ async fn nothing_is_pruned_beyond_the_limit() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn truncated_listing_prunes_nothing() {
     let test = Migration::new().await;
     test.seed("app", "a", 1).await;
@@ -135,7 +136,7 @@ async fn truncated_listing_prunes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn stored_password_is_not_sent_to_a_new_gitlab_address() {
     let test = Migration::new().await;
     test.seed("app", "v1", 1).await;
@@ -147,7 +148,7 @@ async fn stored_password_is_not_sent_to_a_new_gitlab_address() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn finish_completes_a_partial_image() {
     let test = Migration::new().await;
     let image = Image::new(1, &[1000]);
@@ -163,7 +164,7 @@ async fn finish_completes_a_partial_image() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cutover_warns_until_an_imported_account_has_a_grant_for_the_images() {
     let test = Migration::new().await;
     test.seed("team/app", "v1", 1).await;
@@ -179,7 +180,7 @@ async fn cutover_warns_until_an_imported_account_has_a_grant_for_the_images() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn source_without_a_feed_is_followed_by_scheduled_passes() {
     let test = Migration::new().await;
     test.seed("app", "v1", 1).await;
@@ -193,7 +194,7 @@ async fn source_without_a_feed_is_followed_by_scheduled_passes() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn clock_that_was_ahead_delays_no_pass() {
     let Some(library) = faketime::library_or_skip() else { return };
     let mut test = Migration::with_source(SourceRegistry::in_memory().await).await;

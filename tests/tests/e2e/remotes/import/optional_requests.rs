@@ -10,7 +10,7 @@ fn respond(body: &Value) -> Fault {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn wrong_head_neither_fails_an_image_nor_moves_or_prunes_a_tag() {
     let test = Migration::new().await;
     let old = test.seed("app", "a", 1).await;
@@ -29,7 +29,7 @@ async fn wrong_head_neither_fails_an_image_nor_moves_or_prunes_a_tag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn outdated_head_is_found_by_verify_and_repaired_by_sync_and_finish() {
     let test = Migration::new().await;
     let old = test.seed("app", "v1", 1).await;
@@ -75,7 +75,7 @@ async fn failing_referrers_api_fails_no_image_and_is_never_verified() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn listed_referrer_is_copied_only_if_it_names_its_subject() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     test.seed("app", "v1", 1).await;

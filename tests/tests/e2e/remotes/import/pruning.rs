@@ -16,7 +16,7 @@ impl Migration {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn image_goes_with_its_last_tag_and_a_referrer_with_its_deletion() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let shared = test.seed("app", "stable", 1).await;
@@ -55,7 +55,7 @@ async fn image_goes_with_its_last_tag_and_a_referrer_with_its_deletion() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn local_images_and_those_of_conflicts_stay() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let [tagged, untagged] = [1, 2].map(|seed| Image::new(seed, &[1000]));
@@ -74,7 +74,7 @@ async fn local_images_and_those_of_conflicts_stay() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn named_repository_that_the_source_has_deleted_is_pruned() {
     let test = Migration::new().await;
     test.seed("kept", "v1", 1).await;

@@ -26,7 +26,7 @@ pub(super) async fn cut_over() -> Fixture {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pushes_to_the_source_are_visible_until_a_local_push_wins() {
     let fixture = cut_over().await;
     let registry = fixture.cluster.at(0);
@@ -40,7 +40,7 @@ async fn pushes_to_the_source_are_visible_until_a_local_push_wins() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn fetched_blob_has_the_revision_of_a_push_that_overtook_it() {
     let fixture = cut_over().await;
     let blob = &image(2).blobs[0];
@@ -72,7 +72,7 @@ async fn lists_merge_both_registries() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pushed_manifest_fetches_what_reached_only_the_source() {
     let (fixture, child) = (cut_over().await, image(3));
     let registry = fixture.cluster.at(0);
@@ -90,7 +90,7 @@ async fn pushed_manifest_fetches_what_reached_only_the_source() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deletion_of_what_only_the_source_has_sticks() {
     let fixture = cut_over().await;
     fixture.source.push_image("app", "v2", &image(2)).await;
@@ -111,7 +111,7 @@ async fn deletion_of_what_only_the_source_has_sticks() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn source_that_dies_during_a_copy_leaves_the_imported_image() {
     let fixture = cut_over().await;
     fixture.source.push_image("app", "v1", &image(2)).await;
@@ -122,7 +122,7 @@ async fn source_that_dies_during_a_copy_leaves_the_imported_image() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dead_source_does_not_fail_pushes() {
     let fixture = cut_over().await;
     fixture.source.set_down(true);
@@ -135,7 +135,7 @@ async fn dead_source_does_not_fail_pushes() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn source_that_leads_to_this_cluster_does_not_loop() {
     let fixture = imported(1).await;
     let (url, own) = (fixture.source.url(), fixture.cluster.regions[0].http);
@@ -193,7 +193,7 @@ async fn cutover_under_load_loses_no_push_and_restores_no_deleted_tag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn fallback_observes_the_filters_of_the_import() {
     let fixture = Fixture::start(1, Options::default()).await;
     let (url, allowed) = (fixture.source.url(), fixture.source.allow_flags());

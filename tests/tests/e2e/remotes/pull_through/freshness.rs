@@ -8,7 +8,7 @@ use tests::wait;
 use super::{Fixture, TAG, assert_serves, image, json};
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn recent_tag_and_cached_digest_need_no_upstream() {
     let fixture = Fixture::cache("").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -19,7 +19,7 @@ async fn recent_tag_and_cached_digest_need_no_upstream() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unchanged_tag_costs_one_head_and_no_log_entry() {
     let fixture = Fixture::cache("--ttl 0s").await;
     // Ticks and pull reports also advance the revision, but not between every two requests.
@@ -45,7 +45,7 @@ async fn moved_tag_is_fetched_by_digest_after_its_ttl() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn slow_check_does_not_move_a_tag_back() {
     let fixture = Fixture::cache("").await;
     let gate = fixture.source.hold_once(Match::manifests().head(), 0);
@@ -75,7 +75,7 @@ async fn failing_upstream_gives_the_cached_copy_and_never_404() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn check_that_times_out_still_updates_the_cache() {
     let fixture = Fixture::cache("").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -89,7 +89,7 @@ async fn check_that_times_out_still_updates_the_cache() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn failure_suspends_the_checks_of_other_tags() {
     let fixture = Fixture::cache("--ttl 0s").await;
     let tags = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -108,7 +108,7 @@ async fn failure_suspends_the_checks_of_other_tags() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deleted_tag_is_served_with_a_warning_and_one_event() {
     let fixture = Fixture::cache("--ttl 0s").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -121,7 +121,7 @@ async fn deleted_tag_is_served_with_a_warning_and_one_event() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn gone_follow_deletes_the_tag() {
     let fixture = Fixture::cache("--ttl 0s --gone follow").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -132,7 +132,7 @@ async fn gone_follow_deletes_the_tag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn upstream_404_is_remembered() {
     let fixture = Fixture::cache("").await;
     for _ in 0..3 {
@@ -151,7 +151,7 @@ async fn corrupt_manifest_is_neither_served_nor_stored() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deleting_a_cached_manifest_makes_the_next_pull_fetch_it() {
     let fixture = Fixture::cache("").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -162,7 +162,7 @@ async fn deleting_a_cached_manifest_makes_the_next_pull_fetch_it() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn failure_of_one_repository_or_list_reaches_no_other_request() {
     let fixture = Fixture::cache("--ttl 0s").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -182,7 +182,7 @@ async fn failure_of_one_repository_or_list_reaches_no_other_request() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn broken_head_and_short_limit_cost_no_freshness() {
     let fixture = Fixture::cache("--ttl 0s").await;
     for (seed, status) in [(2, 404), (3, 401), (4, 500)] {
@@ -198,7 +198,7 @@ async fn broken_head_and_short_limit_cost_no_freshness() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn immutable_tag_does_not_follow_the_upstream() {
     let fixture = Fixture::cache("--ttl 0s").await;
     fixture.run("policy set hub --immutable-tags v*").await;
@@ -208,24 +208,7 @@ async fn immutable_tag_does_not_follow_the_upstream() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn permanent_failure_is_not_retryable() {
-    let fixture = Fixture::cache("--ttl 0s").await;
-    assert_serves(&fixture.get(TAG).await, &image(1), "");
-    let blob = format!("hub/app/blobs/{}", image(1).blobs[1].digest());
-    for status in [401, 403, 410, 412, 451] {
-        fixture.source.clear_faults();
-        fixture.source.inject(Match::any().repository("app"), Fault::Status(status));
-        assert_serves(&fixture.get(TAG).await, &image(1), "stale");
-        for path in ["hub/app/manifests/uncached", blob.as_str()] {
-            let response = fixture.get(path).await;
-            assert!(response.status == 403 && response.header("retry-after").is_empty(), "{status}: {response:?}");
-        }
-    }
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn schema1_is_refused_with_the_setting_that_accepts_it() {
     let fixture = Fixture::cache("").await;
     let old = crate::registry::schema1::signed("AA");

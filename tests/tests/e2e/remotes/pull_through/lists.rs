@@ -10,7 +10,7 @@ use tests::wait;
 use super::{Fixture, TAG, assert_serves, image, sorted_digests};
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn tag_list_has_upstream_and_cached_tags_in_pages() {
     let fixture = Fixture::cache("").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -24,7 +24,7 @@ async fn tag_list_has_upstream_and_cached_tags_in_pages() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn outage_gives_the_last_list_and_never_an_empty_one() {
     let fixture = Fixture::cache("--ttl 0s").await;
     assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);
@@ -36,7 +36,7 @@ async fn outage_gives_the_last_list_and_never_an_empty_one() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn last_tag_list_survives_a_restart_and_goes_with_its_upstream() {
     let mut fixture = Fixture::cache("--ttl 0s").await;
     assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);
@@ -77,7 +77,7 @@ async fn every_region_has_the_last_tag_list_after_a_restart() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn referrers_come_from_the_api_or_the_referrers_tag() {
     let fixture = Fixture::cache("").await;
     for (repository, has_api) in [("api", true), ("tag", false)] {
@@ -93,7 +93,7 @@ async fn referrers_come_from_the_api_or_the_referrers_tag() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pulled_signature_is_found_with_the_upstream_stopped() {
     let fixture = Fixture::cache("").await;
     let signature = fixture.source.push_referrer("app", &image(1).manifest, 2).await;
@@ -107,7 +107,7 @@ async fn pulled_signature_is_found_with_the_upstream_stopped() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn first_tag_list_is_complete_or_an_error() {
     let fixture = Fixture::cache("--timeout 100ms").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -120,7 +120,7 @@ async fn first_tag_list_is_complete_or_an_error() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn first_referrers_list_waits_for_a_slow_upstream() {
     let fixture = Fixture::cache("--timeout 3s").await;
     let pulled = fixture.source.push_referrer("app", &image(1).manifest, 2).await;
@@ -132,7 +132,7 @@ async fn first_referrers_list_waits_for_a_slow_upstream() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn referrers_tag_that_replaces_a_failing_api_has_a_warning() {
     let fixture = Fixture::cache("").await;
     fixture.source.set_referrers_api(false);

@@ -97,7 +97,7 @@ async fn assert_copied(fixture: &Fixture, repository: &str, cases: &[Case]) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn import_copies_them() {
     let fixture = Fixture::start(1, Options::default()).await;
     let cases = seed(&fixture.source).await;
@@ -107,7 +107,7 @@ async fn import_copies_them() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn warming_copies_them() {
     let fixture = Fixture::cache("").await;
     let cases = seed(&fixture.source).await;
@@ -118,7 +118,7 @@ async fn warming_copies_them() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn push_during_a_cut_over_copies_them() {
     let fixture = cut_over().await;
     let cases = seed(&fixture.source).await;
@@ -129,7 +129,7 @@ async fn push_during_a_cut_over_copies_them() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pulls_through_a_cache_get_them() {
     let fixture = Fixture::cache("").await;
     let cases = seed(&fixture.source).await;
@@ -158,7 +158,7 @@ async fn assert_served(registry: &Registry, repository: &str, cases: &[Case]) {
 
 /// The images go from one route to the next. A tag that points to a SHA-512 digest needs a registry like this one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn promotion_export_mirror_and_import_keep_them() {
     let scratch = tempfile::tempdir().unwrap();
     let settings = vec![("import.directories", json!([scratch.path()]).to_string())];

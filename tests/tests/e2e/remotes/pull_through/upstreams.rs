@@ -22,7 +22,7 @@ async fn push_platforms(fixture: &Fixture) -> Manifest {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pulling_one_platform_keeps_the_index_digest_and_fetches_no_other() {
     let fixture = Fixture::cache("").await;
     let index = push_platforms(&fixture).await;
@@ -33,6 +33,7 @@ async fn pulling_one_platform_keeps_the_index_digest_and_fetches_no_other() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn warm_stores_only_the_selected_platform() {
     let fixture = Fixture::cache("").await;
     push_platforms(&fixture).await;
@@ -44,7 +45,7 @@ async fn warm_stores_only_the_selected_platform() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn warm_leaves_the_reserve_to_pulls() {
     let fixture = Fixture::cache("--reserve 20").await;
     fixture.source.set_rate_limit(100, 20);
@@ -54,7 +55,7 @@ async fn warm_leaves_the_reserve_to_pulls() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn excluded_names_are_neither_fetched_nor_served() {
     let fixture = Fixture::cache("--include a*").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
@@ -80,7 +81,7 @@ async fn upstream_cannot_expose_a_private_manifest() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn manifest_beyond_the_quota_is_served_without_being_kept() {
     let fixture = Fixture::cache("--ttl 0s").await;
     fixture.cluster.regions[0].admin().await.unwrap().set_quota("hub", 1).await.unwrap();
@@ -95,18 +96,7 @@ async fn manifest_beyond_the_quota_is_served_without_being_kept() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
-async fn removing_an_upstream_frees_its_prefix() {
-    let fixture = Fixture::cache("").await;
-    assert_serves(&fixture.get(TAG).await, &image(1), "");
-    fixture.run("upstream remove hub").await;
-    assert_eq!(fixture.get(TAG).await.status, 404);
-    fixture.configure("").await;
-    assert_serves(&fixture.get(TAG).await, &image(1), "");
-}
-
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn invalid_upstream_is_refused_before_it_is_contacted() {
     let fixture = Fixture::cache("").await;
     let connection = format!("--url {} {}", fixture.source.url(), fixture.source.allow_flags());

@@ -5,6 +5,7 @@ use http::{Method, StatusCode};
 use scans::Finding;
 use scans::protocol::Outcome;
 use serde_json::{Value, json};
+use tests::api::{Api, PASSWORD};
 use tests::client::HttpRequest;
 use tests::cluster::{Options, WAIT_TIMEOUT};
 use tests::config::quoted;
@@ -13,9 +14,8 @@ use tests::operator::Operator;
 use tests::scanning::{Scanner, finding};
 use tests::wait;
 
-use crate::access::access_control::PASSWORD;
 use crate::access::roles::form;
-use crate::management::management_api::fixture::{Api, Fixture};
+use crate::management::management_api::fixture::Fixture;
 
 const CRITICAL: &str = "CVE-2099-0001";
 const LOW: &str = "CVE-2099-0002";
@@ -318,7 +318,7 @@ async fn check_unused_image(site: &mut Site) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn raised_severity_is_announced_before_pulls_are_refused() {
     let mut site = Site::start(1).await;
     let Fixture { cli, receiver, operator, .. } = &site.fixture;

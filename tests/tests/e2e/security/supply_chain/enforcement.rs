@@ -12,11 +12,12 @@ use tests::config::quoted;
 use tests::image::{Image, MANIFEST, Manifest};
 use tests::metrics::metric;
 use tests::operator::Operator;
-use tests::registry::Registry;
+use tests::registry::{Registry, retry_until};
 use tests::scanning::{Scanner, finding};
 use tests::signing::{Attachment, Form, SigningKey, disguised_image};
 use tests::source_registry::SourceRegistry;
 use tests::wait;
+use tokio::time::Instant;
 
 const API: &str = "team/api";
 
@@ -119,7 +120,7 @@ fn buried_signature(key: &SigningKey, subject: &Manifest) -> Attachment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
+#[ignore = "runs in CI"]
 async fn only_a_verified_signature_moves_a_guarded_tag() {
     let test = Gated::start(2, Options::default()).await;
     test.cli.run("gate set team --tags prod-* --signed-by release").await;
@@ -215,6 +216,7 @@ async fn check_pull_gate(test: &Gated, scanner: &Registry) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn cached_pull_gate_applies_only_to_its_repository() {
     const UNGATED: &str = "other/api";
     let test = Gated::start(1, Options::default()).await;
@@ -241,8 +243,10 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
 
     test.cli.run("gate set team --tags prod-* --deny critical --pulls").await;
     let image = Image::new(30, &[100]);
+    let registry = test.cluster.at(0);
     for blob in &image.blobs {
-        test.cluster.at(0).push_blob(API, blob).await.expect("the upload succeeds");
+        let push = || registry.push_blob(API, blob);
+        retry_until(Instant::now() + WAIT_TIMEOUT, push).await.expect("the upload succeeds");
     }
     let digest = &image.manifest.digest;
     let pending = test.tag("prod-1", &image.manifest).await;

@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use http::Method;
 use serde_json::{Value, json};
+use tests::api::{Api, json_of, request};
 use tests::client::{HttpRequest, HttpResponse, Payload};
 use tests::cluster::WAIT_TIMEOUT;
 use tests::content::sha256;
@@ -14,7 +15,7 @@ use tests::source_registry::SourceRegistry;
 use tests::wait;
 
 use crate::access::access_control::basic;
-use crate::management::management_api::fixture::{Api, Fixture, json_of, request};
+use crate::management::management_api::fixture::Fixture;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -131,6 +132,13 @@ async fn assert_bad_results_are_refused(fixture: &Fixture, worker: &Worker, data
         worker.0.expect(status, submission(database, job, &fields)).await;
     }
     worker.0.expect(409, submission(&json!({ "generation": 0 }), job, &scanned(0))).await;
+    let outdated = "trivy 0.70.0";
+    let claim = json!({ "worker": "w", "scanner": outdated, "isolation": "none", "limit": 9 });
+    let results = json!({ "scanner": outdated, "generation": database["generation"] });
+    for request in [request("POST /scan/jobs/claim", &claim), upload(scans::compress(results.to_string().as_bytes()))] {
+        let refusal = worker.0.expect(409, request).await;
+        assert!(refusal.to_string().contains("upgrade"), "{refusal}");
+    }
     worker.0.expect(400, upload(b"not gzip".to_vec())).await;
     worker.0.expect(413, upload(scans::compress(&vec![b' '; (64 << 20) + 1]))).await;
     fixture.operator.expect(403, submission(database, job, &scanned(0))).await;

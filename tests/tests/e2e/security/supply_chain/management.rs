@@ -2,6 +2,7 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use tests::api::{Api, PASSWORD};
 use tests::client::HttpRequest;
 use tests::cluster::{Options, WAIT_TIMEOUT};
 use tests::config::quoted;
@@ -10,10 +11,9 @@ use tests::operator::Operator;
 use tests::signing::{Attachment, Form, SigningKey};
 use tests::wait;
 
-use crate::access::access_control::PASSWORD;
 use crate::access::roles::form;
 use crate::management::apply_file::report;
-use crate::management::management_api::fixture::{Api, Fixture};
+use crate::management::management_api::fixture::Fixture;
 
 const REPOSITORY: &str = "team/api";
 const KEYLESS: &str = "--issuer https://ci.test --identity";

@@ -52,7 +52,7 @@ async fn assert_passes(test: &Gated, command: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pull_gate_fetches_signatures_in_every_form() {
     let (test, upstream) = start(1).await;
     test.cli.run("gate set team --tags * --signed-by release --pulls").await;
@@ -104,7 +104,7 @@ async fn cached_platforms_are_scanned_before_they_are_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn promotion_from_a_cache_fetches_platforms_and_signatures() {
     let (test, upstream) = start(1).await;
     test.cli.run("gate set prod --signed-by release").await;

@@ -4,10 +4,12 @@ use http::Method;
 use prost::Message;
 use proto::admin;
 use serde_json::{Value, json};
+use tests::api::Api;
+use tests::api::tenants::add_gate;
 use tests::client::{HttpRequest, Payload};
 
 use super::{CALLERS, add_team_resources};
-use crate::management::management_api::fixture::{Api, Fixture};
+use crate::fixture::Fixture;
 
 /// For each of [`CALLERS`]: `y` succeeds, `n` is denied, `h` is not found, and `a` is admitted, whatever then becomes
 /// of its empty request. A method that is in neither table needs an operator's key.
@@ -119,13 +121,12 @@ async fn wrong_answers(method: &str, callers: &[Api]) -> Vec<String> {
     wrong
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_method_admits_only_the_expected_accounts() {
-    let fixture = Fixture::start(1).await;
+    let fixture = Fixture::start().await;
     let lead = fixture.add_tenant("payments").await;
     add_team_resources(&fixture, &lead, "payments").await;
-    fixture.add_gate("payments").await;
+    add_gate(&fixture.operator, "payments").await;
     let callers = [
         fixture.anonymous(),
         fixture.add_tenant("web").await,
@@ -134,9 +135,9 @@ async fn every_method_admits_only_the_expected_accounts() {
         fixture.add_robot("auditor").await,
         fixture.add_robot("ops").await,
     ];
-    for command in ["grant reader pull payments", "role set auditor view", "role set ops operate"] {
-        fixture.cli.run(command).await;
-    }
+    fixture.grant("reader", "pull", "payments").await;
+    fixture.set_role("auditor", "view").await;
+    fixture.set_role("ops", "operate").await;
     let service = std::fs::read_to_string(tests::binaries::repository().join("proto/proto/admin.proto")).unwrap();
     let methods =
         Vec::from_iter(service.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()));
@@ -152,12 +153,12 @@ async fn every_method_admits_only_the_expected_accounts() {
     for method in methods {
         fixture.login("ops", "a wrong secret").expect(401, post(method, message(method))).await;
     }
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protobuf_requests_give_a_tenant_no_more_than_json_routes() {
-    let fixture = Fixture::start(1).await;
+    let fixture = Fixture::start().await;
     let lead = fixture.add_tenant("payments").await;
     let without_expiry = encode::<admin::SetPrincipalRequest>(json!({ "name": "payments/new", "is_new": true }));
     lead.expect(403, post("SetPrincipal", without_expiry)).await;
@@ -166,4 +167,5 @@ async fn protobuf_requests_give_a_tenant_no_more_than_json_routes() {
     lead.expect(403, post("Audit", encode::<admin::AuditRequest>(json!({ "after": 0 })))).await;
     lead.expect(403, post("ListRepositories", Vec::new()).header("sec-fetch-site", "cross-site")).await;
     lead.call(415, "POST /rpc/ListRepositories", json!({})).await;
+    fixture.stop().await;
 }

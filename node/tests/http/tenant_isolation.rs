@@ -4,11 +4,18 @@ mod rpc;
 
 use std::collections::BTreeSet;
 
+use http::Method;
+use proto::admin;
 use serde_json::{Value, json};
+use tests::api::tenants::{self, Operation, add_gate, source_with_image};
+use tests::api::{Api, await_items, json_of, request, without};
 use tests::client::HttpRequest;
+use tests::cluster::WAIT_TIMEOUT;
 use tests::image::Image;
+use tests::source_registry::SourceRegistry;
+use tests::wait;
 
-use crate::management::management_api::fixture::{Api, Fixture, Operation, json_of, request, without};
+use crate::fixture::{Fixture, remote};
 
 const CALLERS: [&str; 6] =
     ["anonymous", "admin of another namespace", "pull only", "admin of the namespace", "role view", "role operate"];
@@ -100,6 +107,29 @@ async fn add_team_resources(fixture: &Fixture, admin: &Api, team: &str) {
     }
 }
 
+/// Adds an upstream, an import, a mirror and a site, and leaves them idle. The other registry listens until it is
+/// dropped.
+async fn add_remotes(fixture: &Fixture, name: &str) -> SourceRegistry {
+    let source = source_with_image().await;
+    for (kind, prefix) in [("upstreams", "cache"), ("imports", "imported"), ("mirrors", "mirrored")] {
+        let path = format!("/{kind}/{name}");
+        fixture.operator.create(&path, remote(&source, json!({ "prefix": prefix }))).await;
+        fixture.await_idle(&path).await;
+    }
+    fixture.operator.expect(200, HttpRequest::new(Method::GET, format!("/v2/_events?site={name}"))).await;
+    await_items(&fixture.operator, "/sites", |sites| !sites.is_empty()).await;
+    source
+}
+
+async fn await_delivered(fixture: &Fixture) {
+    wait::until("the webhooks to catch up", WAIT_TIMEOUT, || async {
+        let shown = fixture.owner.client().show_webhooks(admin::ShowWebhooksRequest {}).await;
+        let webhooks = shown.map_err(|status| status.to_string())?.webhooks;
+        webhooks.into_iter().find(|webhook| webhook.behind != 0).map_or(Ok(()), |webhook| Err(webhook.name))
+    })
+    .await;
+}
+
 /// The operations on what [`add_team_resources`] creates.
 async fn team_operations(fixture: &Fixture, team: &str) -> Vec<Operation> {
     let paths = [
@@ -110,7 +140,7 @@ async fn team_operations(fixture: &Fixture, team: &str) -> Vec<Operation> {
     ];
     let paths = paths.map(|(from, to)| (from.replace("TEAM", team), to.replace("TEAM", team)));
     let mut operations = Vec::new();
-    for mut operation in fixture.operations(team).await {
+    for mut operation in tenants::operations(&fixture.operator, team).await {
         let Some((from, to)) = paths.iter().find(|(from, _)| operation.request.path.contains(from)) else { continue };
         operation.request.path = operation.request.path.replace(from, to);
         if operation.id == "putGroup" {
@@ -139,21 +169,20 @@ async fn wrong_answers(operation: &Operation, callers: &[Api], statuses: [u16; 6
     wrong
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_admits_only_the_expected_callers() {
-    let fixture = Fixture::start(1).await;
+    let fixture = Fixture::start().await;
     let (admin, other) = (fixture.add_tenant("payments").await, fixture.add_tenant("web").await);
     let (reader, auditor, operator) =
         (fixture.add_robot("reader").await, fixture.add_robot("auditor").await, fixture.add_robot("ops").await);
-    for command in ["grant reader pull payments", "role set auditor view", "role set ops operate"] {
-        fixture.cli.run(command).await;
-    }
-    let _source = fixture.add_remotes("payments").await;
+    fixture.grant("reader", "pull", "payments").await;
+    fixture.set_role("auditor", "view").await;
+    fixture.set_role("ops", "operate").await;
+    let _source = add_remotes(&fixture, "payments").await;
     add_team_resources(&fixture, &admin, "payments").await;
-    fixture.add_gate("payments").await;
+    add_gate(&fixture.operator, "payments").await;
     let callers = [fixture.anonymous(), other, reader, admin, auditor, operator];
-    let operations = fixture.operations("payments").await;
+    let operations = tenants::operations(&fixture.operator, "payments").await;
     let listed: BTreeSet<_> = EXPECTED.iter().flat_map(|(_, _, ids)| ids.split(' ')).collect();
     assert_eq!(BTreeSet::from_iter(operations.iter().map(|operation| &*operation.id)), listed, "update EXPECTED");
     let (audited, mut wrong) = (fixture.operator.get("/audit").await, Vec::new());
@@ -176,6 +205,7 @@ async fn every_route_admits_only_the_expected_callers() {
     for operation in operations {
         impostor.expect(401, operation.request).await;
     }
+    fixture.stop().await;
 }
 
 /// The answers, without the cluster's revision and the fields that follow the clock or a node's claim.
@@ -191,16 +221,15 @@ async fn answers(caller: &Api, requests: &[HttpRequest]) -> Vec<String> {
     answers
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_do_not_change_with_the_data_of_other_tenants() {
-    let fixture = Fixture::start(1).await;
+    let fixture = Fixture::start().await;
     fixture.operator.call(200, "PUT /policies/_", json!({ "quota": { "tags": 1000 } })).await;
     let tenant = fixture.add_tenant("payments").await;
     let mut requests = Vec::new();
     for team in ["payments", "payments-eu"] {
         let of_team = team_operations(&fixture, team).await;
-        for operation in fixture.operations(team).await.into_iter().chain(of_team) {
+        for operation in tenants::operations(&fixture.operator, team).await.into_iter().chain(of_team) {
             requests.extend([operation.dry_run(), operation.dry_run().header("if-match", "*")]);
         }
     }
@@ -224,24 +253,25 @@ async fn answers_do_not_change_with_the_data_of_other_tenants() {
     requests.push(request("PUT /groups/payments%2Fown?dry_run=true", &json!({ "members": ["payments-eu/own"] })));
     requests.push(request("PUT /grants/payments/payments-eu%2Fown?dry_run=true", &json!({ "permissions": ["pull"] })));
     add_team_resources(&fixture, &tenant, "payments").await;
-    fixture.add_gate("payments").await;
-    fixture.await_delivered().await;
+    add_gate(&fixture.operator, "payments").await;
+    await_delivered(&fixture).await;
     let observe = async || [answers(&tenant, &requests).await, answers(&fixture.anonymous(), &requests).await].concat();
     let before = observe().await;
     // One sorts before the tenant, and one starts with its name.
     for team in ["analytics", "payments-eu"] {
         let admin = fixture.add_tenant(team).await;
         add_team_resources(&fixture, &admin, team).await;
-        fixture.add_gate(team).await;
+        add_gate(&fixture.operator, team).await;
     }
     let changed = before.iter().zip(observe().await).filter(|(before, after)| *before != after);
     let changed: String = changed.map(|(before, after)| format!("- {before}\n+ {after}\n")).collect();
     assert!(changed.is_empty(), "{changed}");
+    fixture.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenant_cannot_widen_their_own_rights() {
-    let fixture = Fixture::start(1).await;
+    let fixture = Fixture::start().await;
     let tenant = fixture.add_tenant("payments").await;
     for (line, body) in [
         ("PUT /robots/payments-dev+ci", json!({ "groups": ["operators"] })),
@@ -259,4 +289,5 @@ async fn tenant_cannot_widen_their_own_rights() {
     let robot = fixture.login("payments-dev+new", created["result"]["secret"].as_str().unwrap());
     assert_eq!(robot.get("/whoami").await["may_pull"], json!(["payments"]));
     robot.call(404, "GET /grants/_/tests", Value::Null).await;
+    fixture.stop().await;
 }

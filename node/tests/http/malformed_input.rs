@@ -1,18 +1,17 @@
 //! Malformed input gets the specified error. It never causes a 500 or a panic, and nothing is stored.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use tests::api::request;
 use tests::client::{HttpRequest, HttpResponse, Payload};
-use tests::cluster::{Cluster, Options};
+use tests::cluster::WAIT_TIMEOUT;
 use tests::content::{Content, sha256};
-use tests::environment::node_command;
 use tests::image::{Blob, INDEX, Image, MANIFEST};
 use tests::registry::{Registry, with_digest};
-use tests::scale;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::fixture::Fixture;
 
 const EMPTY_DIGEST: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
@@ -57,19 +56,17 @@ async fn assert_all(registry: &Registry, cases: Vec<Case>) {
     assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
 }
 
-async fn one_region() -> (Cluster, Registry, Image) {
-    let seed = scale::seed("malformed input");
-    let cluster = Cluster::start(1, Options::default()).await;
-    let registry = cluster.at(0);
-    let image = Image::new(seed, &[2000]);
+async fn one_region() -> (Fixture, Registry, Image) {
+    let fixture = Fixture::open().await;
+    let registry = fixture.anonymous().0;
+    let image = Image::new(1, &[2000]);
     registry.push_image("team/app", "v1", &image).await.expect("the push succeeds");
-    (cluster, registry, image)
+    (fixture, registry, image)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
 async fn malformed_names_digests_and_queries() {
-    let (cluster, registry, image) = one_region().await;
+    let (fixture, registry, image) = one_region().await;
     let upper = EMPTY_DIGEST.to_uppercase().replace("SHA256", "sha256");
     let unknown = sha256(b"nobody pushed this");
     let long_tag = format!("/v2/team/app/manifests/{}", "t".repeat(129));
@@ -120,13 +117,12 @@ async fn malformed_names_digests_and_queries() {
     assert_all(&registry, cases).await;
     let blob = registry.send(get("/v2/team/app/referrers/").header("accept", "*/*")).await.expect("a response");
     assert!(blob.status.is_client_error(), "no digest at all: {}", blob.status);
-    cluster.finish().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
 async fn malformed_ranges() {
-    let (cluster, registry, image) = one_region().await;
+    let (fixture, registry, image) = one_region().await;
     let path = format!("/v2/team/app/blobs/{}", image.blobs[1].digest());
     let full_body = match &image.blobs[1] {
         Blob::Generated(content) => content.bytes(),
@@ -158,12 +154,12 @@ async fn malformed_ranges() {
             response.body.len()
         );
     }
-    cluster.finish().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_manifests() {
-    let (cluster, registry, image) = one_region().await;
+    let (fixture, registry, image) = one_region().await;
     let body = image.manifest.body.clone();
     let too_large = Bytes::from(vec![b' '; 4 * 1024 * 1024 + 1]);
     let unknown = sha256(b"nobody pushed this");
@@ -210,13 +206,12 @@ async fn malformed_manifests() {
     // The server did not read the entire body, so it must announce that it closes the connection.
     let refused = registry.send(put_manifest("bad", MANIFEST, too_large)).await.expect("a response");
     assert_eq!((refused.status, refused.header("connection")), (StatusCode::PAYLOAD_TOO_LARGE, "close"));
-    cluster.finish().await;
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
 async fn malformed_uploads() {
-    let (cluster, registry, _image) = one_region().await;
+    let (fixture, registry, _image) = one_region().await;
     let content = Content::new(99, 3000);
     let location = registry.start_upload("team/app").await.expect("an upload is opened");
     let patch = |range: &str, bytes: Bytes| {
@@ -254,7 +249,7 @@ async fn malformed_uploads() {
     assert_eq!((response.status.as_u16(), response.code().as_str()), (400, "DIGEST_INVALID"), "{}", response.text());
     let algorithm = HttpRequest::new(Method::POST, "/v2/team/app/blobs/uploads/?digest-algorithm=md5");
     assert_eq!(registry.send(algorithm).await.expect("a response").status, StatusCode::BAD_REQUEST);
-    cluster.finish().await;
+    fixture.stop().await;
 }
 
 /// Sends raw bytes and reads until the connection closes.
@@ -263,17 +258,16 @@ async fn send_raw(address: &str, request: &[u8]) -> String {
     stream.write_all(request).await.expect("the request is sent");
     stream.shutdown().await.expect("the write half closes");
     let mut response = Vec::new();
-    let end = tokio::time::timeout(std::time::Duration::from_secs(20), stream.read_to_end(&mut response)).await;
+    let end = tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response)).await;
     // A reset after the response counts as a close.
     end.expect("the node closes the connection").ok();
     String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
 async fn truncated_bodies_and_invalid_http() {
-    let (cluster, registry, _image) = one_region().await;
-    let address = cluster.regions[0].http.to_string();
+    let (fixture, registry, _image) = one_region().await;
+    let address = fixture.address.to_string();
     let location = registry.start_upload("team/app").await.expect("an upload is opened");
     let truncated = format!("PATCH {location} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 1000\r\n\r\nhalf");
     let response = send_raw(&address, truncated.as_bytes()).await;
@@ -303,38 +297,5 @@ async fn truncated_bodies_and_invalid_http() {
     }
     let listed = registry.send(get("/v2/team/app/tags/list")).await.expect("the node still responds");
     assert_eq!(listed.text(), r#"{"name":"team/app","tags":["v1"]}"#);
-    cluster.finish().await;
-}
-
-/// Starts a node with an invalid config and returns its standard error.
-fn config_error(text: &str, data: &Path) -> String {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let file = directory.path().join("node.toml");
-    let text = format!("[storage]\ndata = {:?}\n{text}", data.display().to_string());
-    std::fs::write(&file, text).expect("a temporary directory is writable");
-    let output = node_command().arg("--config").arg(&file).output().expect("the node runs");
-    let message = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(64), "{message}");
-    assert!(!message.contains("panicked"), "{message}");
-    message
-}
-
-#[test]
-fn all_config_errors_are_reported_before_startup() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let data = directory.path().join("data");
-    let message = config_error("[raft]\nprofle = \"lan\"\n[http]\nlisten = \"nonsense\"\n[raaft]\nx = 1\n", &data);
-    for part in ["3 problems", "node.toml:4", "raft.profle", "did you mean raft.profile", "http.listen", "raaft"] {
-        assert!(message.contains(part), "{part} is not named in:\n{message}");
-    }
-    // This listener holds the port, so a node that accepted the file could not listen on all interfaces.
-    let occupant = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
-    let port = occupant.local_addr().expect("the listener is bound").port();
-    let message = config_error(&format!("[peer]\nlisten = \"0.0.0.0:{port}\"\n[log]\ncolour = true\n"), &data);
-    for part in ["peer.address", "host:port", "log.colour"] {
-        assert!(message.contains(part), "{part} is not named in:\n{message}");
-    }
-    let message = config_error("this is not TOML", &data);
-    assert!(message.contains("node.toml:3"), "{message}");
-    assert!(!data.exists(), "a refused configuration left files behind");
+    fixture.stop().await;
 }

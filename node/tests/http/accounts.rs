@@ -3,23 +3,17 @@
 use http::Method;
 use serde_json::Value::Null;
 use serde_json::json;
+use tests::api::{Api, PASSWORD, json_of, request};
 use tests::client::{HttpRequest, HttpResponse, Payload};
 use tests::cluster::WAIT_TIMEOUT;
+use tests::console::form;
 use tests::image::Image;
 use tests::wait;
 
-use crate::access::access_control::PASSWORD;
-use crate::management::management_api::fixture::{Api, Fixture, json_of, request};
+use crate::fixture::Fixture;
 
 fn get(path: &str) -> HttpRequest {
     HttpRequest::new(Method::GET, path)
-}
-
-fn form(path: &str, fields: &[(&str, &str)]) -> HttpRequest {
-    let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
-    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
-    let request = HttpRequest::new(Method::POST, path).header("content-type", "application/x-www-form-urlencoded");
-    request.payload(Payload::Literal(fields.join("&").into()))
 }
 
 fn cookie(response: &HttpResponse) -> String {
@@ -44,22 +38,15 @@ async fn browse(fixture: &Fixture, session: &str, path: &str) -> (String, HttpRe
     panic!("too many redirects, the last to {path}");
 }
 
-/// `grant` is the rest of a `grant` command.
-async fn add_user(fixture: &Fixture, name: &str, grant: &str) -> Api {
-    fixture.operator.create(&format!("/users/{name}"), json!({ "password": PASSWORD })).await;
-    fixture.cli.run(&format!("grant {name} {grant}")).await;
-    fixture.login(name, PASSWORD)
-}
-
 async fn push(fixture: &Fixture, repository: &str, tag: &str) {
     fixture.operator.0.push_image(repository, tag, &Image::new(1, &[10])).await.expect("a push");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_namespace_is_visible_only_to_its_admin() {
-    let fixture = Fixture::start(1).await;
-    let lead = add_user(&fixture, "lead", "pull base").await;
-    let outsider = add_user(&fixture, "outsider", "admin web").await;
+    let fixture = Fixture::start().await;
+    let lead = fixture.add_user("lead", "pull", "base").await;
+    let outsider = fixture.add_user("outsider", "admin", "web").await;
     let hidden = outsider.call(403, "GET /namespaces/shop/eu", Null).await;
     let body = json!({ "namespace": "shop/eu", "admin": "lead", "quota": { "tags": 5 } });
     lead.call(403, "POST /namespaces", body.clone()).await;
@@ -77,14 +64,14 @@ async fn new_namespace_is_visible_only_to_its_admin() {
     lead.call(403, "GET /namespaces/shop", Null).await;
     assert_eq!(outsider.call(403, "GET /namespaces/shop/eu", Null).await, hidden);
     assert!(!outsider.get("/namespaces").await.to_string().contains("shop"));
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn password_change_needs_the_current_password_and_keeps_the_browser_logged_in() {
     const NEW: &str = "a newer password";
-    let fixture = Fixture::start(1).await;
-    let user = add_user(&fixture, "dev", "pull shop").await;
+    let fixture = Fixture::start().await;
+    let user = fixture.add_user("dev", "pull", "shop").await;
     let change = |current: &str| json!({ "current_password": current, "new_password": NEW });
     user.call(403, "POST /whoami/password", change("a wrong password")).await;
     fixture.operator.call(409, "POST /whoami/password", change(PASSWORD)).await;
@@ -99,14 +86,14 @@ async fn password_change_needs_the_current_password_and_keeps_the_browser_logged
     let (_, page) = browse(&fixture, &cookie(&changed), changed.header("location")).await;
     assert!(page.text().contains("Your password was changed"), "{}", page.text());
     assert_eq!(user.get("/whoami").await["name"], "dev");
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn api_and_console_agree_on_password_changes() {
-    let fixture = Fixture::start(1).await;
-    let user = add_user(&fixture, "by-api", "pull shop").await;
-    add_user(&fixture, "by-form", "pull shop").await;
+    let fixture = Fixture::start().await;
+    let user = fixture.add_user("by-api", "pull", "shop").await;
+    fixture.add_user("by-form", "pull", "shop").await;
     let session = cookie(&log_in(&fixture, "by-form", PASSWORD).await);
     let change = async |current: &str, new: &str| {
         let body = json!({ "current_password": current, "new_password": new });
@@ -132,6 +119,7 @@ async fn api_and_console_agree_on_password_changes() {
         assert_eq!(fixture.login(name, new).get("/whoami").await["name"], name);
         fixture.login(name, PASSWORD).call(401, "GET /whoami", Null).await;
     }
+    fixture.stop().await;
 }
 
 /// The answers of every endpoint that takes a secret.
@@ -145,11 +133,10 @@ async fn login_answers(fixture: &Fixture, name: &str, secret: &str) -> Vec<Strin
     responses.iter().map(HttpResponse::text).collect()
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inactive_account_is_explained_only_to_its_correct_secret() {
-    let fixture = Fixture::start(1).await;
-    let user = add_user(&fixture, "dev", "pull shop").await;
+    let fixture = Fixture::start().await;
+    let user = fixture.add_user("dev", "pull", "shop").await;
     let owned = user.create("/robots/dev+ci", json!({})).await;
     let expiring = fixture.operator.create("/robots/brief", json!({ "ttl_ms": 1000 })).await;
     let secret = |created: &serde_json::Value| created["result"]["secret"].as_str().expect("a secret").to_owned();
@@ -158,7 +145,7 @@ async fn inactive_account_is_explained_only_to_its_correct_secret() {
     let bearer = Api(fixture.anonymous().0.with_authorization(format!("Bearer {token}")));
     assert_eq!(bearer.send(get("/v2/")).await.status, 200);
 
-    fixture.cli.run("user disable dev").await;
+    fixture.operator.call(200, "PUT /users/dev", json!({ "disabled": true })).await;
     assert_eq!(fixture.operator.get("/users/dev").await["disabled"], true);
     assert_eq!(bearer.send(get("/v2/")).await.status, 401);
     let brief = fixture.login("brief", &secret(&expiring));
@@ -180,14 +167,14 @@ async fn inactive_account_is_explained_only_to_its_correct_secret() {
     fixture.operator.call(200, "PUT /users/dev", json!({ "disabled": false })).await;
     assert_eq!(user.get("/whoami").await["may_pull"], json!(["shop"]));
     assert!(browse(&fixture, &session, "/console/account").await.0.starts_with("/console/login"));
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusal_names_the_account_and_what_it_lacks() {
-    let fixture = Fixture::start(1).await;
-    let user = add_user(&fixture, "dev", "pull shop").await;
-    fixture.cli.run("grant dev push shop/api --tags v*").await;
+    let fixture = Fixture::start().await;
+    let user = fixture.add_user("dev", "pull", "shop").await;
+    fixture.operator.create("/grants/shop%2Fapi/dev", json!({ "permissions": ["push"], "tags": ["v*"] })).await;
     push(&fixture, "shop/api", "v1").await;
     let manifest = Image::new(1, &[10]).manifest;
     let put = HttpRequest::new(Method::PUT, "/v2/shop/api/manifests/latest")
@@ -205,14 +192,14 @@ async fn refusal_names_the_account_and_what_it_lacks() {
     let missing = user.call(404, "GET /repositories/shop%2Fapi/images/v2", Null).await;
     let preview = user.call(200, "PUT /robots/dev+ci?dry_run=true", json!({})).await;
     assert!(!format!("{missing}{preview}").contains("cluster-cli"), "{missing} {preview}");
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browser_is_led_to_the_page_or_through_the_login() {
-    let fixture = Fixture::start(1).await;
-    add_user(&fixture, "dev", "pull shop").await;
-    fixture.cli.run("grant * pull public").await;
+    let fixture = Fixture::start().await;
+    fixture.add_user("dev", "pull", "shop").await;
+    fixture.grant("*", "pull", "public").await;
     for repository in ["shop/api", "public/base", "secret/api"] {
         push(&fixture, repository, "v1").await;
     }
@@ -235,12 +222,12 @@ async fn browser_is_led_to_the_page_or_through_the_login() {
     }
     assert_eq!(browse(&fixture, "", "/public/base:v1").await.1.status, 200);
     assert_eq!(fixture.anonymous().send(get("/public/base")).await.code(), "UNSUPPORTED");
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_with_an_ambiguous_path_is_refused() {
-    let fixture = Fixture::start(1).await;
+    let fixture = Fixture::start().await;
     let api = &fixture.operator;
     push(&fixture, "shop", "base").await;
     api.call(200, "DELETE /repositories/shop/images/base?dry_run=true", Null).await;
@@ -251,13 +238,13 @@ async fn change_with_an_ambiguous_path_is_refused() {
     api.call(200, "DELETE /repositories/shop%2Fimages%2Fbase", Null).await;
     api.call(200, "DELETE /repositories/%73hop/tags/base", Null).await;
     assert_eq!(api.0.tags("shop/tags/base").await.unwrap(), ["v1"]);
+    fixture.stop().await;
 }
 
-#[tokio::test]
-#[ignore = "runs in CI"]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_input_gets_a_short_answer() {
-    let fixture = Fixture::start(1).await;
-    let user = add_user(&fixture, "dev", "admin shop").await;
+    let fixture = Fixture::start().await;
+    let user = fixture.add_user("dev", "admin", "shop").await;
     let long = "a".repeat(60_000);
     let account =
         |body: String| HttpRequest::new(Method::PUT, "/account/grants").payload(Payload::Literal(body.into()));
@@ -272,4 +259,36 @@ async fn oversized_input_gets_a_short_answer() {
         let response = user.send(request).await;
         assert!(response.status == 400 && !response.text().contains(&long[..2000]), "{:.500}", response.text());
     }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_secret_or_password_replaces_the_old_one() {
+    let fixture = Fixture::start().await;
+    let (api, robot) = (&fixture.operator, fixture.add_robot("ci").await);
+    let renewed = api.call(200, "POST /robots/ci/renew", Null).await;
+    api.create("/users/dev", json!({ "password": PASSWORD })).await;
+    api.call(200, "PUT /users/dev", json!({ "password": "another password" })).await;
+    for (old, name, secret) in [
+        (robot, "ci", renewed["result"]["secret"].as_str().unwrap()),
+        (fixture.login("dev", PASSWORD), "dev", "another password"),
+    ] {
+        old.call(401, "GET /whoami", Null).await;
+        assert_eq!(fixture.login(name, secret).get("/whoami").await["name"], name);
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn user_and_their_robots_share_one_rate_limit() {
+    let fixture = Fixture::start().await;
+    push(&fixture, "app", "v1").await;
+    fixture.grant("*", "pull", "app").await;
+    let user = fixture.add_user("dev", "pull", "shop").await;
+    let robot = fixture.add_robot("dev+deploy").await;
+    fixture.operator.create("/limits/dev", json!({ "requests_per_hour": 1, "burst": 1 })).await;
+
+    user.0.manifest("app", "v1").await.expect("the first request");
+    assert_eq!(robot.send(get("/v2/app/manifests/v1")).await.status, 429);
+    fixture.stop().await;
 }
