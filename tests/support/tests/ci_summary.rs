@@ -72,7 +72,7 @@ fn failure_message_is_repeated() {
 }
 
 #[test]
-fn long_test_is_no_skip_of_the_quick_tier() {
+fn test_of_another_tier_is_no_skip_of_the_quick_tier() {
     assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, runs by area\n")]).0);
     assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, runs in CI\n")]).0);
 }

@@ -1,15 +1,20 @@
-//! Checks that every run of CI tests each guarantee and security control, and that the quick tier stays small.
+//! Checks that every run of CI tests each guarantee and security control, and that those runs stay short.
 
 use crate::{assert_tidy, read, root, sources};
 
 const QUICK_END_TO_END_TESTS_MAX: usize = 110;
+/// Includes the quick ones.
+const END_TO_END_TESTS_OF_EVERY_RUN_MAX: usize = 240;
+
+/// Its tests run by area, although they have no mark.
+const SIMULATION: &str = "tests/simulation/";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tier {
     Quick,
     Ci,
-    /// Most runs of CI leave it out.
-    Long,
+    /// Only `.ci/run --area` and `--full` run it.
+    Area,
 }
 
 struct Test {
@@ -27,7 +32,7 @@ fn parse_tests(file: &str, text: &str) -> Vec<Test> {
             is_test |= line.starts_with("#[test") || line.starts_with("#[tokio::test");
             match line {
                 "#[ignore = \"runs in CI\"]" => tier = Tier::Ci,
-                "#[ignore = \"long\"]" => tier = Tier::Long,
+                "#[ignore = \"long\"]" => tier = Tier::Area,
                 _ => {}
             }
         } else if let Some(signature) = line.trim_start_matches("async ").strip_prefix("fn ") {
@@ -42,11 +47,12 @@ fn parse_tests(file: &str, text: &str) -> Vec<Test> {
 
 fn all_tests() -> Vec<Test> {
     let files = sources().into_iter().filter(|(relative, _)| relative.ends_with(".rs"));
+    let files = files.filter(|(relative, _)| !relative.starts_with(SIMULATION));
     files.flat_map(|(relative, path)| parse_tests(&relative, &read(&path))).collect()
 }
 
 fn tests_of_every_run() -> Vec<Test> {
-    all_tests().into_iter().filter(|test| test.tier != Tier::Long).collect()
+    all_tests().into_iter().filter(|test| test.tier != Tier::Area).collect()
 }
 
 #[test]
@@ -66,6 +72,7 @@ fn ci_runs_a_test_of_every_file_that_a_guarantee_cites() {
     let tests = tests_of_every_run();
     let page = read(&root().join("docs/guarantees.md"));
     let links = page.split("](../").skip(1).filter_map(|rest| rest.split(')').next());
+    let links = links.filter(|link| !link.starts_with(SIMULATION));
     let modules = Vec::from_iter(links.filter_map(|link| link.strip_suffix(".rs")));
     assert!(modules.len() > 20, "failed to parse the guarantees");
     let is_in =
@@ -83,5 +90,14 @@ fn quick_tier_has_few_end_to_end_tests() {
     assert!(
         (50..=QUICK_END_TO_END_TESTS_MAX).contains(&count),
         "{count} are quick; mark a new one #[ignore = \"runs in CI\"]"
+    );
+}
+
+#[test]
+fn every_run_has_a_bounded_number_of_end_to_end_tests() {
+    let count = tests_of_every_run().iter().filter(|test| test.file.starts_with("tests/tests/e2e/")).count();
+    assert!(
+        count <= END_TO_END_TESTS_OF_EVERY_RUN_MAX,
+        "{count} are in every run of CI; mark a new one #[ignore = \"runs by area\"]"
     );
 }
