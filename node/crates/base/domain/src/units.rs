@@ -48,7 +48,7 @@ pub fn parse_size(text: &str) -> Result<u64, Error> {
 /// Parses a duration such as `500ms`, `1h30m`, `1.5h` or `7 days` into milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
     let text = text.trim();
-    let invalid = || Error::new(text, "is not a duration; write one such as 30s, 1h30m or 7d, with whole days");
+    let invalid = || Error::new(text, "is not a duration; write one such as 30s, 1h30m or 7d");
     // jiff would also take a sign, a time of day, and `1,000s` for one second.
     if text.len() > TEXT_BYTES_MAX || text.contains(['+', '-', ':', ',']) {
         return Err(invalid());
@@ -59,7 +59,13 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
     if text == "0" {
         return Ok(0);
     }
-    let span = SpanParser::new().parse_span(text.to_lowercase()).map_err(|_| invalid())?;
+    let lowercase = text.to_lowercase();
+    // jiff takes a fraction of an hour, but not of a day.
+    let days = ["d", "day", "days"].into_iter().find_map(|unit| lowercase.strip_suffix(unit));
+    if let Some(days) = days.filter(|days| days.contains('.') && !days.contains(char::is_alphabetic)) {
+        return Ok(24 * parse_duration_ms(&format!("{days}h")).map_err(|_| invalid())?);
+    }
+    let span = SpanParser::new().parse_span(lowercase).map_err(|_| invalid())?;
     if span.get_microseconds() != 0 || span.get_nanoseconds() != 0 {
         return Err(Error::new(text, "is too precise; write a whole number of ms, s, min, h or d"));
     }
@@ -159,6 +165,7 @@ mod tests {
         }
         assert_eq!(parse_duration_ms("0"), Ok(0));
         assert_eq!(parse_duration_ms("0.25s"), Ok(250));
+        assert_eq!(["1.5d", "1.5 days"].map(parse_duration_ms), [Ok(129_600_000), Ok(129_600_000)]);
         assert_eq!(parse_duration_ms("6months"), Ok(15_780_096_000));
         assert_eq!(parse_duration_ms("5years"), Ok(157_788_000_000));
     }
@@ -168,7 +175,7 @@ mod tests {
         for text in ["", "30", "s", "-1s", "1h30", "1 30m", "1,5h", "6M", "1us", "18446744073709551615s 1000ms"] {
             assert!(parse_duration_ms(text).is_err(), "{text}");
         }
-        for text in ["1,000s", "1:30:00", "2 days ago", "P1D", "1.5d", "30m1h", "0.5ms", "20000years"] {
+        for text in ["1,000s", "1:30:00", "2 days ago", "P1D", "1.5w", "30m1h", "0.5ms", "20000years"] {
             assert!(parse_duration_ms(text).is_err(), "{text}");
         }
     }

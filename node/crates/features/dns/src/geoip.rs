@@ -46,10 +46,7 @@ static COUNTRY_LOCATIONS: LazyLock<HashMap<&'static str, Coordinates>> = LazyLoc
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GeoIpError {
     /// A malformed CSV line. Line numbers start at 1.
-    #[error(
-        "line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`, separated by commas; only the first \
-         line may be a header, such as `country,network` or `first,last,country`"
-    )]
+    #[error("line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`, or a header with those names")]
     Line(usize),
     /// The file is not text, and parsing it as a MaxMind DB failed.
     #[error("the file is neither CSV nor a valid MaxMind DB: {0}")]
@@ -74,6 +71,8 @@ fn country_origin(code: &str) -> Origin {
 }
 
 fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
+    // No address or country code contains any of these, so a file's dialect need not be detected.
+    let text = text.replace([';', '\t', '|'], ",");
     let invalid = |position: Option<&Position>| {
         // A record's position is before any line breaks that precede it.
         let rest = text[position.map_or(0, Position::byte) as usize..].trim_start_matches(['\r', '\n']);
@@ -90,11 +89,9 @@ fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
         if record.as_slice().trim().chars().next().is_none_or(|first| first == '#') {
             continue;
         }
-        if ranges.is_empty() && columns.is_none() {
-            columns = find_columns(&record);
-            if columns.is_some() {
-                continue;
-            }
+        if ranges.is_empty() && !record.iter().any(resembles_address) {
+            columns = find_columns(&record).or(columns);
+            continue;
         }
         let range = match &columns {
             // In the usual order, a file can mix networks and ranges.
@@ -106,6 +103,11 @@ fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
         ranges.push(range.ok_or_else(|| invalid(record.position()))?);
     }
     Ok(ranges)
+}
+
+/// Keeps a first row that is mistyped, or has another order, from being skipped as a header.
+fn resembles_address(field: &str) -> bool {
+    field.contains(':') || field.chars().find(char::is_ascii_alphanumeric).is_some_and(|first| first.is_ascii_digit())
 }
 
 /// The positions of the network and the country, or of the first address, the last address and the country.
@@ -122,7 +124,7 @@ fn find_columns(header: &StringRecord) -> Option<Vec<usize>> {
 
 /// Ignores any fields after the country code.
 fn parse_row<'a>(fields: impl Iterator<Item = &'a str>) -> Option<AddressRange> {
-    let mut fields = fields.map(str::trim);
+    let mut fields = fields.map(|field| field.trim().trim_matches('"'));
     let first = fields.next()?;
     if first.contains('/') {
         return Some(AddressRange::from_network(first.parse().ok()?, parse_country(fields.next()?)?));
@@ -208,9 +210,8 @@ mod tests {
             ("", GeoIpError::Empty),
             ("192.0.2.0/24,3017382", GeoIpError::Empty),
             ("192.0.2.1/24,FR", GeoIpError::Line(1)),
-            ("land,netz\nFR,192.0.2.0/24", GeoIpError::Line(1)),
-            ("Countries\nnetwork,country\n192.0.2.0/24,FR", GeoIpError::Line(1)),
-            ("192.0.2.0/24;FR", GeoIpError::Line(1)),
+            ("land,netz\nFR,192.0.2.0/24", GeoIpError::Line(2)),
+            ("name,country,network\nKorea; South,KR,192.0.2.0/24", GeoIpError::Line(2)),
             ("192.0.2.0/24,FR\r\n\r\n10.0.0.0/8,'JP'\r\n", GeoIpError::Line(3)),
             ("192.0.2.0/24,FR,\"France\n10.0.0.0/8,JP,Japan", GeoIpError::Line(1)),
             ("country,network\nFR,192.0.2.0/24\nJP", GeoIpError::Line(3)),
@@ -238,9 +239,12 @@ mod tests {
     #[test]
     fn csv_is_read_as_spreadsheets_save_it() {
         let text = "network,country\n192.0.2.0/24,FR\n198.51.100.3,198.51.100.9,JP,Japan\n";
-        let files: [Vec<u8>; 6] = [
+        let files: [Vec<u8>; 9] = [
             format!("\u{feff}{text},,\n \n").into(),
-            text.replace(',', " , ").into(),
+            format!("sep=;\n{};;\n", text.replace(',', ";")).into(),
+            text.replace(',', "\t").into(),
+            text.replace(',', " | ").into(),
+            text.replace("network,country", "Netz,Land").into(),
             text.replace('\n', "\r\n").into(),
             format!("# ours\n{text}").replace('\n', "\r").into(),
             format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
@@ -257,7 +261,7 @@ mod tests {
     fn header_gives_the_order_of_the_columns() {
         for text in [
             "country,network\nKR,192.0.2.0/24",
-            "Country Code,Last,First\nKR,192.0.2.9,192.0.2.0",
+            "Countries\nCountry Code;Last;First\nKR;192.0.2.9;192.0.2.0",
             "country,ip_from,ip_to\nKR,3221225984,3221226239",
             "start_ip,end_ip,continent,country\n192.0.2.0,192.0.2.9,AS,KR",
             "network,country,country_code\n192.0.2.0/24,\"Korea, Republic of\",KR",
