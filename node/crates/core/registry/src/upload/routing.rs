@@ -87,8 +87,7 @@ impl Uploads {
             offset => return self.session(id, repository, offset?),
         };
         let Some(body) = unread.take() else { return Err(error) };
-        let is_first_chunk =
-            chunk.map_or(self.is_known_empty(content), |chunk| chunk.offset == 0 && content == SessionContent::Empty);
+        let is_first_chunk = content == SessionContent::Empty && chunk.is_none_or(|chunk| chunk.offset == 0);
         let id = match self.locate(id, content, repository, error).await {
             Err(error @ Error::OwnerUnreachable { .. }) if is_first_chunk => {
                 let local_id = id.reopened_at(self.node());
@@ -191,10 +190,6 @@ impl Uploads {
             rank_successors(candidates).into_iter().filter_map(|node| self.remote(node, &view).ok()?).collect();
         drop(view);
         self.local.hand_over(&targets).await;
-    }
-
-    fn is_known_empty(&self, content: SessionContent) -> bool {
-        content == SessionContent::Empty && self.supports_non_empty_ids()
     }
 
     /// Searches the other nodes for a session after its original owner returned `error`.
