@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use credentials::htpasswd::{self, Account, FILE_BYTES_MAX, LineError};
-use domain::encoding::convert_utf16;
+use domain::encoding::decode_lossy;
 use proto::admin::{Groups, SetPrincipalRequest};
 use serde::Serialize;
 
@@ -86,9 +86,8 @@ impl Accounts {
     pub(crate) fn read(path: &Path) -> Result<Accounts, Failure> {
         let (mut bytes, hint) = (Vec::new(), "name the htpasswd file of the old registry");
         let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-        let read_error = |error: std::io::Error| Failure::io("read", path, &error, hint);
-        let length = read.map_err(read_error)?;
-        let bytes = convert_utf16(&bytes).map_err(read_error)?.into_owned();
+        let length = read.map_err(|error| Failure::io("read", path, &error, hint))?;
+        let bytes = decode_lossy(&bytes).into_owned().into_bytes();
         let problem = if length > FILE_BYTES_MAX {
             "is larger than 4 MiB"
         } else if bytes.contains(&0) {

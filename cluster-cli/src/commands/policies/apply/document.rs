@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use domain::text::strip_bom;
 use serde_json::value::RawValue;
 use toml::de::{DeTable, DeValue};
 
@@ -34,10 +33,14 @@ pub(crate) enum Value {
 
 /// Errors never quote the line, which could hold a secret that was pasted by mistake.
 pub(crate) fn parse(text: &str) -> Result<Node, Problem> {
-    let text = &normalize(text);
+    // A string of several lines must have the same value in a checkout on Windows.
+    let text = &text.replace("\r\n", "\n");
     let source = Source { text, line_feeds: text.match_indices('\n').map(|(offset, _)| offset).collect() };
     let invalid = |line: usize, cause: String| {
         let note = match text.lines().nth(line - 1).unwrap_or_default() {
+            content if content.trim_start().starts_with("```") => "remove the Markdown code fence",
+            content if content.contains('\r') => "end each line with LF or CRLF, not with CR alone",
+            content if content.contains('\u{feff}') => "remove the byte order mark on this line",
             content if content.contains('\u{a0}') => "replace the no-break space on this line",
             content if content.contains(['“', '”', '‘', '’']) => "replace the curly quotes on this line",
             content if content.trim_start().starts_with("//") => "JSON has no comments, and those of TOML start with #",
@@ -53,20 +56,6 @@ pub(crate) fn parse(text: &str) -> Result<Node, Problem> {
         invalid(source.line(error.span().map_or(0, |span| span.start)), format!("invalid TOML: {}", error.message()))
     })?;
     Ok(source.convert_toml(0, &DeValue::Table(root.into_inner())))
-}
-
-/// Undoes what editors, chats and `cat` do to a file: other line endings, a Markdown code fence around it, and byte
-/// order marks where files were joined. Every line keeps its number.
-fn normalize(text: &str) -> String {
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut lines: Vec<&str> = text.split('\n').map(strip_bom).collect();
-    let first = lines.iter().position(|line| !line.trim().is_empty()).unwrap_or_default();
-    let last = lines.iter().rposition(|line| !line.trim().is_empty()).unwrap_or_default();
-    if lines[first].trim_start().starts_with("```") && lines[last].trim() == "```" {
-        lines[first] = "";
-        lines[last] = "";
-    }
-    lines.join("\n")
 }
 
 struct Source<'a> {

@@ -99,20 +99,17 @@ fn spelling_and_order_are_not_changes() {
 }
 
 #[test]
-fn file_is_read_as_editors_and_chats_leave_it() {
+fn file_is_read_as_editors_leave_it() {
     let json = serde_json::to_string_pretty(&export::to_json(&cluster(EXAMPLE).settings)).unwrap();
     for text in [
         EXAMPLE.replace('\n', "\r\n"),
-        EXAMPLE.replace('\n', "\r"),
         EXAMPLE.replace('\n', "  \n"),
-        EXAMPLE.replace("[[grant]]", "\u{feff}[[grant]]"),
         EXAMPLE.replace("\"view\"", "\" View \"").replace("burst = 500", "burst = '500.0'"),
-        format!("\n```toml\n{EXAMPLE}```\n"),
-        format!("```json\r\n{json}\r\n```"),
+        json.replace('\n', "\r\n"),
     ] {
         assert_eq!(diff::render_changes(&plan_between(EXAMPLE, &text, true), false), "", "{text}");
     }
-    assert_eq!(problem_lines("```toml\r[[policy]]\rprefix = 'a'\rtrash = 7\r```"), [4]);
+    assert_eq!(problem_lines("[[policy]]\r\nprefix = 'a'\r\ntrash = 7\r\n"), [3]);
 }
 
 #[test]
@@ -147,6 +144,9 @@ fn every_problem_names_its_line() {
 fn syntax_error_names_a_cause_that_is_hard_to_see() {
     for (text, cause) in [
         ("policy\u{a0}= []", "no-break space"),
+        ("```toml\npolicy = []\n```", "code fence"),
+        ("[[policy]]\rprefix = 'a'\r", "CR alone"),
+        ("policy = []\n\u{feff}[[grant]]", "byte order mark"),
         ("// settings\n{}", "JSON has no comments"),
         ("[[policy]]\nprefix = “a”", "curly quotes"),
         ("group = [{ name = 'g', members = 'e\u{301}quipe' }]", "NFC"),

@@ -1,7 +1,7 @@
 //! `[[scan_exception]]`: a finding that gates ignore until a given time.
 
 use domain::Digest;
-use domain::calendar::format_rfc3339;
+use domain::calendar::{format_rfc3339, parse_rfc3339};
 use policy::scanning::normalize_advisory;
 use proto::admin::{NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest};
 
@@ -39,7 +39,7 @@ fn parse_scope(text: &str) -> Result<String, String> {
 
 /// A date without a time stands for the start of that day in UTC.
 fn parse_expiry(text: &str) -> Result<u64, String> {
-    let parsed = scans::time::parse_ms(text).or_else(|| scans::time::parse_ms(&format!("{text}T00:00:00Z")));
+    let parsed = parse_rfc3339(text).or_else(|| parse_rfc3339(&format!("{text}T00:00:00Z")));
     parsed.ok_or_else(|| "expected a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z".to_owned())
 }
 
