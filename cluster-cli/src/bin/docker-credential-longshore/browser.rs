@@ -133,8 +133,11 @@ fn read_pasted_line() -> io::Result<String> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn idle_and_unrelated_connections_do_not_end_the_login() {
+        // A blocking task keeps the paused clock from advancing while the test waits for its sockets.
+        let (_running, finished) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_mins(5)));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let browser = async {

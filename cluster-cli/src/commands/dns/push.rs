@@ -178,8 +178,11 @@ mod tests {
             .collect()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn update_needs_signed_response_and_deletes_old_names() {
+        // A blocking task keeps the paused clock from advancing while the test waits for its sockets.
+        let (_running, finished) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_mins(5)));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = NameServer { address: listener.local_addr().unwrap(), over_tcp: true, recursion_desired: false };
         let mut zone = ExternalZone {
