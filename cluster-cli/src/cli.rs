@@ -4,7 +4,6 @@
 //! into its arguments. Any other command rejects them, so that they are never silently ignored.
 
 mod references;
-mod spellings;
 
 use std::ffi::OsString;
 
@@ -97,7 +96,16 @@ pub(crate) fn definition(saved_endpoints: &'static str) -> Command {
         shared.get_arguments().map(|arg| arg.clone().global(true).env(None).default_value(None)).collect();
     let root = Arguments::command().mut_subcommands(|command| apply_globals(command, &globals, saved_endpoints));
     let template = help_template(&root);
-    spellings::add_aliases(dry_run::add_flags(root)).args(globals).help_template(template)
+    add_short_options(dry_run::add_flags(root)).args(globals).help_template(template)
+}
+
+/// `-y` and `-o` mean the same in every command.
+fn add_short_options(command: Command) -> Command {
+    command.mut_subcommands(add_short_options).mut_args(|arg| match arg.get_long() {
+        Some("yes") => arg.short('y'),
+        Some("output") => arg.short('o'),
+        _ => arg,
+    })
 }
 
 /// Hides each global option from the commands that do not declare it, and sets the default of `--endpoint`.

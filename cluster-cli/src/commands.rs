@@ -68,7 +68,7 @@ use self::activity::{audit, events, webhook};
 use self::policies::{apply, gc, policy};
 use crate::{CommonArgs, Endpoints, Failure};
 
-/// The sections of `--help` and of the CLI reference. Every visible command belongs to exactly one.
+/// The sections of `--help` and of the CLI reference. Every command belongs to exactly one.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster setup", &["dev", "init", "token", "join", "leave", "merge-region"]),
     ("Monitoring", &["status", "regions", "events", "audit", "refusals", "webhook", "bench"]),
@@ -133,12 +133,6 @@ pub(crate) enum CliCommand {
     Grant(grant::GrantSet),
     /// Revoke repository permissions
     Revoke(grant::GrantRevoke),
-    /// Check whether a user or robot has a permission on a repository
-    #[command(hide = true)]
-    CanI(access::CanI),
-    /// Show an account's effective permissions on a repository, and the grants that apply
-    #[command(hide = true)]
-    Explain(access::AccessExplain),
     /// Rotate the cluster CA, the cluster encryption key and the token signing key
     #[command(after_help = rotate_keys::ROTATE_KEYS_HELP)]
     RotateKeys(Endpoints),
@@ -152,9 +146,6 @@ pub(crate) enum CliCommand {
     Refusals(account::Refusals),
     /// Regain owner access after all operator keys are lost (run on a node's machine)
     RecoverAdmin(operator::RecoverAdmin),
-    /// Generate a self-signed TLS certificate (the former name of `cert self-signed`)
-    #[command(hide = true)]
-    Certificate(cert::self_signed::Certificate),
     /// Show or verify the audit log of pushes, deletions, grants and operator actions
     Audit(Box<audit::Audit>),
     /// Decommission a region or a member after replicating its blobs elsewhere
@@ -296,17 +287,14 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Sso(command) => sso::run(command).await,
         CliCommand::Namespace(command) => namespace::run(command).await,
         CliCommand::Group(command) => group::run(command).await,
-        CliCommand::Explain(options) => access::explain(options).await,
         CliCommand::RecoverAdmin(options) => operator::recover_admin(options).await,
         CliCommand::Grant(options) => grant::grant(options).await,
         CliCommand::Revoke(options) => grant::revoke(options).await,
-        CliCommand::CanI(options) => access::can_i(options).await,
         CliCommand::RotateKeys(options) => rotate_keys::rotate_keys(options).await,
         CliCommand::Whoami(options) => login::whoami(options).await,
         CliCommand::Logout(options) => login::account::logout(options).await,
         CliCommand::Refusals(options) => account::refusals(options).await,
         CliCommand::Login(options) => login::login(options).await,
-        CliCommand::Certificate(options) => cert::self_signed::generate(options).await,
         CliCommand::Audit(options) => audit::audit(*options).await,
         CliCommand::Cert(command) => cert::run(command).await,
         CliCommand::Events(options) => events::run(options).await,

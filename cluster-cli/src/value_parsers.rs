@@ -56,6 +56,14 @@ pub(crate) fn repository_and_tag(text: &str) -> Result<(RepositoryName, Option<T
     }
 }
 
+/// Parses `REPOSITORY:TAG`.
+pub(crate) fn tagged_image(text: &str) -> Result<(RepositoryName, Tag), String> {
+    match repository_and_tag(text)? {
+        (repository, Some(tag)) => Ok((repository, tag)),
+        (repository, None) => Err(format!("the tag is missing; use `{repository}:TAG`")),
+    }
+}
+
 pub(crate) fn tag(text: &str) -> Result<Tag, String> {
     Tag::parse(text).map_err(|error| error.to_string())
 }

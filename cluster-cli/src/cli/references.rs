@@ -16,8 +16,8 @@ use crate::{Client, Endpoints, Exit, Failure, READ};
 /// The last words of the commands that only display something.
 #[rustfmt::skip]
 pub(super) const QUERIES: &[&str] = &[
-    "list", "show", "status", "history", "explain", "can-i", "find", "search", "usage", "events", "audit", "preview",
-    "report", "overrides", "refusals",
+    "list", "show", "status", "history", "explain", "find", "search", "usage", "events", "audit", "preview", "report",
+    "overrides", "refusals",
 ];
 
 pub(super) fn value_name(arg: &Arg) -> &str {

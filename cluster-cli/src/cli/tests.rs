@@ -82,11 +82,11 @@ fn documented_commands_parse() {
         "revoke @dev team",
         "policy show",
         "policy show team/api --json",
-        "tags history team/api latest --limit 5 --json",
-        "tags rollback team/api latest",
+        "tags history team/api:latest --limit 5 --json",
+        "tags rollback team/api:latest",
         "tags copy staging/api:v1 prod/api:v1 --dry-run",
         "tags list team/api --sort version --hide-signatures",
-        "tags rollback team/api latest --to 128417 --json",
+        "tags rollback team/api:latest --to 128417 --json",
         "sync --node 10.2.0.4:7000",
         "sync --node 10.2.0.4:7000 --confirm-loss --json",
         "transfer-leader tokyo",
@@ -155,8 +155,11 @@ fn invalid_usage_is_rejected() {
         "image delete team/api",
         "repo delete team/api:v1",
         "cert self-signed localhost --ttl 826d",
-        "tags history team/api .hidden",
-        "tags rollback team/api latest --to yesterday",
+        "cert self-signed localhost --ttl 30",
+        "tags history team/api:.hidden",
+        "tags rollback team/api:latest --to yesterday",
+        "tags history team/api",
+        "tags rollback team/api latest",
         "tags copy staging/api:v1 prod/api",
         "sync --confirm-loss",
         "bench push",
@@ -206,38 +209,26 @@ fn unsupported_global_options_are_rejected() {
 #[test]
 fn help_lists_every_command_once() {
     let (root, help) = (definition(""), parse("--help").unwrap_err());
-    let visible: Vec<_> =
-        root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+    let commands: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
     let (_, listing) = help.split_once("All commands:\n").unwrap();
     let lines = listing.lines().take_while(|line| !line.is_empty());
     let listed = Vec::from_iter(lines.flat_map(|line| line.rsplit("  ").next().unwrap().split(' ')));
-    for name in &visible {
+    for name in &commands {
         assert_eq!(listed.iter().filter(|word| *word == name).count(), 1, "list `{name}` once in commands::GROUPS");
     }
-    assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), visible.len());
+    assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), commands.len());
 }
 
 #[test]
-fn former_names_are_hidden_aliases() {
-    for (command, old, new, rest) in [
-        ("init", "--place", "--location", "-1,2 --region paris"),
-        ("join", "--place", "--location", "1,2 a:1 --region paris"),
-        ("bench push", "--beside", "--compare-with", "127.0.0.1:1 127.0.0.1:2"),
-        ("audit", "--noted", "--checkpoint", "00 --verify"),
-        ("sync", "--read-again", "--scrub", "--node a:1"),
-        ("operator", "appoint", "bind", "ada --issuer i --client-id c --claim a=b"),
-        ("dns", "text", "txt", "name value"),
-        ("cert self-signed", "--days", "--ttl", "30 localhost"),
-        ("verify", "--repo", "--prefix", "team"),
-        ("audit", "--from", "--after", "7"),
-        ("dns set", "--issuer", "--caa", "ca.example.com registry.example.com"),
-        ("dns", "why", "explain", "192.0.2.7"),
-    ] {
-        let parsed = |name| parse(&format!("{command} {name} {rest}")).unwrap();
-        assert_eq!(parsed(old), parsed(new));
-        let help = parse(&format!("{command} --help")).unwrap_err();
-        assert!(help.contains(new) && !help.contains(old), "{help}");
+fn short_options_equal_their_long_forms() {
+    for (command, short, long) in [("leave tokyo", "-y", "--yes"), ("debug bundle", "-o x", "--output x")] {
+        assert_eq!(parse(&format!("{command} {short}")).unwrap(), parse(&format!("{command} {long}")).unwrap());
     }
-    assert!(parse("certificate localhost").is_ok() && parse("cert self-signed localhost").is_ok());
-    assert!(!parse("--help").unwrap_err().contains("certificate"));
+}
+
+#[test]
+fn part_of_a_name_is_not_completed() {
+    for line in ["verify --pre team", "grant ada push team --tag v1", "tags hist team/api:v1"] {
+        assert!(parse(line).is_err(), "{line}");
+    }
 }

@@ -33,7 +33,7 @@ Examples:
   cluster-cli access explain ada team/app push   exit with code 1 unless ada may push")]
 pub(crate) struct AccessExplain {
     /// User or robot name, or '*' for anonymous clients
-    #[arg(value_name = "GRANTEE")]
+    #[arg(value_name = "GRANTEE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
@@ -43,22 +43,6 @@ pub(crate) struct AccessExplain {
     permission: Option<Permissions>,
     #[command(flatten)]
     common: CommonArgs,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "The same as `cluster-cli access explain NAME REPOSITORY PERMISSION`.")]
-pub(crate) struct CanI {
-    /// Permission to check: pull, push, delete, admin, report, scan or bypass
-    #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
-    permission: Permissions,
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    repository: RepositoryName,
-    /// User or robot to check. Default: your registry account or, with an operator's key, an anonymous client
-    #[arg(long = "as", value_name = "NAME", default_value = "", hide_default_value = true)]
-    name: String,
-    #[command(flatten)]
-    endpoints: Endpoints,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -185,20 +169,20 @@ fn grants_table<'a>(grants: impl Iterator<Item = &'a Grant>, colour: bool) -> St
     table::render(&["GRANTEE", "PERMISSIONS", "PREFIX", "TAGS"], grants.map(row), colour)
 }
 
-pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
+async fn explain(options: AccessExplain) -> Result<(), Failure> {
     let AccessExplain { name, repository, permission, common: CommonArgs { endpoints, output } } = options;
     let principal_name = if name == "*" { "" } else { name.as_str() };
-    if let Some(permission) = permission {
-        if output.json {
-            return Err(Failure::usage("a check of one permission has no JSON output", "omit it, or omit --json"));
-        }
-        return can_i(CanI { permission, repository, name, endpoints }).await;
+    if permission.is_some() && output.json {
+        return Err(Failure::usage("a check of one permission has no JSON output", "omit it, or omit --json"));
     }
     let access = fetch_access(&endpoints, Some((principal_name, &repository))).await?;
     let principal = access.principals.iter().find(|principal| principal.name == name);
     if principal.is_none() && !principal_name.is_empty() {
         let hint = "run `cluster-cli access show` to list users and robots";
         return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
+    }
+    if let Some(permission) = permission {
+        return check_permission(access, principal_name, &repository, permission);
     }
     if output.json {
         return print_json(&access.allowed.as_ref().map(grant_json));
@@ -223,18 +207,13 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
-    let CanI { permission, repository, mut name, endpoints } = options;
-    if name == "*" {
-        name.clear();
-    } else if name.is_empty() && endpoints.is_registry() {
-        name.push_str(endpoints.get("/whoami").await?["name"].as_str().unwrap_or_default());
-    }
-    let access = fetch_access(&endpoints, Some((&name, &repository))).await?;
-    if !name.is_empty() && access.principals.iter().all(|principal| principal.name != name) {
-        let hint = "run `cluster-cli access show` to list users and robots";
-        return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
-    }
+/// Fails unless the account has the permission.
+fn check_permission(
+    access: ShowAccessResponse,
+    name: &str,
+    repository: &RepositoryName,
+    permission: Permissions,
+) -> Result<(), Failure> {
     if let Some(reason) = access.principals.iter().find_map(inactivity).filter(|_| access.login_required) {
         let hint = "run `cluster-cli access show` to see the state of each account";
         return Err(Failure::failed(format!("no, {name} cannot log in ({reason})"), hint));

@@ -69,7 +69,7 @@ pub(super) struct CertSource {
     #[arg(long, value_name = "FILE", requires = "acme")]
     ca_file: Option<PathBuf>,
     /// Certificate chain (PEM), leaf certificate first. It is not renewed automatically
-    #[arg(long = "chain-file", alias = "chain", value_name = "FILE", requires = "key", group = "certificate")]
+    #[arg(long = "chain-file", value_name = "FILE", requires = "key", group = "certificate")]
     chain: Option<PathBuf>,
     /// Private key (PEM) of the certificate
     #[arg(long = "key-file", value_name = "FILE", requires = "chain")]

@@ -31,7 +31,7 @@ pub(crate) struct Export {
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
     /// A new or empty directory, or a new file whose name ends in .tar
-    #[arg(long = "output", alias = "to", value_name = "DIR|FILE.tar", value_parser = local_path)]
+    #[arg(long = "output", value_name = "DIR|FILE.tar", value_parser = local_path)]
     #[arg(required_unless_present = "dry_run")]
     to: Option<PathBuf>,
     /// Omit the blobs that the other site has: an inventory file, or an earlier export. May be repeated

@@ -24,7 +24,7 @@ pub(crate) enum LimitCommand {
     /// List the rate limits
     List {
         /// Show only the rule that applies to this user or robot, or to `anonymous`
-        #[arg(long = "account", alias = "for", value_name = "NAME")]
+        #[arg(long = "account", value_name = "NAME")]
         #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
         client: Option<String>,
         #[command(flatten)]

@@ -17,7 +17,6 @@ use crate::{Client, CommonArgs, Failure, READ, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
     /// Push the images under a prefix to another registry, now and after every change
-    #[command(alias = "push")]
     Create(Box<MirrorPush>),
     /// List mirrors and their lag
     #[command(after_help = "Examples:\n  cluster-cli mirror list --json")]
@@ -78,7 +77,7 @@ pub(crate) struct MirrorPush {
     #[arg(long)]
     name: Option<String>,
     /// Also delete at the target what is deleted here, if this mirror sent it
-    #[arg(long = "prune", alias = "deletes")]
+    #[arg(long = "prune")]
     deletes: bool,
     /// Remove PREFIX from the names at the target
     #[arg(long)]

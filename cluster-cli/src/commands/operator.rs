@@ -21,10 +21,8 @@ use crate::{Client, CommonArgs, Endpoints, Exit, Failure, Output, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum OperatorCommand {
     /// Create an enrollment token for a new operator
-    #[command(aliases = ["create", "add"])]
     Invite(OperatorInvite),
     /// Add an operator who logs in through an OIDC identity provider (SSO)
-    #[command(alias = "appoint")]
     Bind(OperatorBind),
     /// List operators
     List(CommonArgs),

@@ -52,9 +52,9 @@ Examples:
     /// Delete a repository with all of its images
     Delete(delete::RepositoryArgs),
     /// Explain how to rename a repository
-    #[command(hide = true, aliases = ["move", "mv"])]
     Rename {
-        #[arg(hide = true, allow_hyphen_values = true)]
+        /// The old and the new name. Both are ignored
+        #[arg(value_name = "NAME", allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
 }

@@ -9,7 +9,7 @@ use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, T
 
 use super::delete;
 use crate::output::{Cell, Json, Style, table, units};
-use crate::value_parsers::{repository_and_tag, tag};
+use crate::value_parsers::tagged_image;
 use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
@@ -27,25 +27,6 @@ pub(crate) enum TagsCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-struct TagName {
-    /// The repository and the tag
-    #[arg(value_name = "REPOSITORY:TAG", value_parser = repository_and_tag)]
-    image: (RepositoryName, Option<Tag>),
-    /// The tag as an argument of its own
-    #[arg(hide = true, value_parser = tag)]
-    tag: Option<Tag>,
-}
-
-impl TagName {
-    fn into_parts(self) -> Result<(RepositoryName, Tag), Failure> {
-        let (repository, tag) = self.image;
-        let invalid = || Failure::usage("expected exactly one tag", format!("use `{repository}:TAG`"));
-        let tag = tag.xor(self.tag).ok_or_else(invalid)?;
-        Ok((repository, tag))
-    }
-}
-
-#[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
   cluster-cli tags history team/api:latest
@@ -53,8 +34,9 @@ Examples:
 
 Deleted tags also have a history.")]
 pub(crate) struct TagsHistory {
-    #[command(flatten)]
-    name: TagName,
+    /// The repository and the tag
+    #[arg(value_name = "REPOSITORY:TAG", value_parser = tagged_image)]
+    image: (RepositoryName, Tag),
     /// Maximum number of entries to show
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -70,8 +52,9 @@ Examples:
 
 A rollback is an ordinary tag update. It fails if the tag is immutable or is updated concurrently.")]
 pub(crate) struct TagsRollback {
-    #[command(flatten)]
-    name: TagName,
+    /// The repository and the tag
+    #[arg(value_name = "REPOSITORY:TAG", value_parser = tagged_image)]
+    image: (RepositoryName, Tag),
     /// Restore the tag as of this revision. Default: restore its previous manifest
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
@@ -92,8 +75,8 @@ pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
     }
 }
 
-async fn history(TagsHistory { name, limit, common }: TagsHistory) -> Result<(), Failure> {
-    let (repository, tag) = name.into_parts()?;
+async fn history(TagsHistory { image, limit, common }: TagsHistory) -> Result<(), Failure> {
+    let (repository, tag) = image;
     let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
     let moves = common.endpoints.call(READ, &request, Client::tag_history).await?.moves;
     let to_json = |entry| Json::of(entry).null_if_default(&["digest"]);
@@ -101,9 +84,9 @@ async fn history(TagsHistory { name, limit, common }: TagsHistory) -> Result<(),
 }
 
 async fn rollback(
-    TagsRollback { name, to, dry_run, common: CommonArgs { endpoints, output } }: TagsRollback,
+    TagsRollback { image, to, dry_run, common: CommonArgs { endpoints, output } }: TagsRollback,
 ) -> Result<(), Failure> {
-    let (repository, tag) = name.into_parts()?;
+    let (repository, tag) = image;
     let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
     let result = if dry_run {
         endpoints.call(super::listing::QUERY, &request, Client::preview_rollback).await?

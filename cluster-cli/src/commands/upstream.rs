@@ -81,10 +81,10 @@ pub(crate) struct UpstreamAdd {
     #[arg(long, value_name = "REGION", value_parser = region_name)]
     via: Option<RegionName>,
     /// Only cache the upstream's repositories that match this glob (repeatable)
-    #[arg(long = "include", alias = "allow", value_name = "GLOB")]
+    #[arg(long = "include", value_name = "GLOB")]
     allow: Vec<String>,
     /// Never cache the upstream's repositories that match this glob (repeatable)
-    #[arg(long = "exclude", alias = "deny", value_name = "GLOB")]
+    #[arg(long = "exclude", value_name = "GLOB")]
     deny: Vec<String>,
     /// Serve a tag for this long before checking it again. 0 checks on every pull. Default: 5m
     #[arg(long, value_name = "DURATION", value_parser = duration_or_zero)]

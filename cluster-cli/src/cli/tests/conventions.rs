@@ -6,16 +6,26 @@ use clap::{Arg, ArgAction, Command};
 
 use super::{parse, without_environment};
 use crate::cli::references::{QUERIES, rewrite, takes_name, value_name, with_raw_names};
-use crate::cli::spellings::OPTIONS;
 use crate::cli::{EVERYDAY, definition};
 
-/// Every visible command, with its words.
+/// What precedes the words of a command, as opposed to a sentence about the program.
+const COMMAND_STARTS: [&str; 8] = [
+    "`cluster-cli ",
+    "\"cluster-cli ",
+    "\ncluster-cli ",
+    "  cluster-cli ",
+    ": cluster-cli ",
+    "| cluster-cli ",
+    "sudo cluster-cli ",
+    "CliCommand::new(\"",
+];
+
+/// Every command, with its words.
 fn commands() -> Vec<(String, Command)> {
     let mut found = Vec::new();
     let mut pending = vec![(String::new(), definition(""))];
     while let Some((path, command)) = pending.pop() {
-        let visible = command.get_subcommands().filter(|child| !child.is_hide_set());
-        pending.extend(visible.map(|child| (format!("{path} {}", child.get_name()), child.clone())));
+        pending.extend(command.get_subcommands().map(|child| (format!("{path} {}", child.get_name()), child.clone())));
         found.push((path.trim().to_owned(), command));
     }
     found
@@ -60,7 +70,6 @@ fn one_verb_has_one_meaning() {
             _ => true,
         };
         assert!(is_allowed, "`{path}`: use create, set, list, show, remove or revoke, and delete only for content");
-        assert_eq!(command.get_visible_aliases().count(), 0, "`{path}`: hide the alias");
     }
 }
 
@@ -76,10 +85,39 @@ fn one_option_has_one_meaning() {
             ("deny", "GLOB") => "exclude",
             ("days" | "expires" | "lifetime", _) => "ttl",
             ("plain" | "plain-http", _) => "allow-http",
-            _ => OPTIONS.iter().find(|(_, others)| others.contains(&long)).map_or(long, |(spelling, _)| *spelling),
+            ("ca" | "ca-bundle", _) => "ca-file",
+            ("require-claim", _) => "claim",
+            ("jobs", _) => "concurrency",
+            ("key", _) => "key-file",
+            ("last", _) => "limit",
+            ("out" | "output-file", _) => "output",
+            ("repo", _) => "prefix",
+            ("skip-check", _) => "skip-checks",
+            ("tag", _) => "tags",
+            ("user", _) => "username",
+            _ => long,
         };
         assert_eq!(long, spelling, "in `{path}`");
-        assert!(arg.get_visible_aliases().unwrap_or_default().is_empty(), "`{path} --{long}`: hide the alias");
+    }
+}
+
+#[test]
+fn every_command_option_and_value_has_one_visible_name() {
+    for (path, command) in commands() {
+        assert!(!command.is_hide_set(), "`{path}` is hidden");
+        assert_eq!(command.get_all_aliases().count(), 0, "`{path}` has an alias");
+        for arg in command.get_arguments() {
+            let id = arg.get_id();
+            // A command hides the global options that it rejects.
+            assert!(!arg.is_hide_set() || arg.is_global_set(), "`{path}`: `{id}` is hidden");
+            let has_alias = arg.get_all_aliases().is_some() || arg.get_all_short_aliases().is_some();
+            assert!(!has_alias, "`{path}`: `{id}` has an alias");
+            for value in arg.get_value_parser().possible_values().into_iter().flatten() {
+                let has_alias = value.get_name_and_aliases().count() > 1;
+                let is_flag = !arg.get_action().takes_values();
+                assert!(is_flag || !(has_alias || value.is_hide_set()), "`{path}`: `{id}` has a hidden value");
+            }
+        }
     }
 }
 
@@ -138,19 +176,26 @@ async fn only_a_query_ignores_the_tag_of_a_repository() {
     }
 }
 
-/// The first word of a quoted command that is an alias, a hidden command, or an empty prefix.
-fn former_spelling<'a>(mut command: &Command, line: &'a str) -> Option<&'a str> {
+/// The first word of a quoted command that names no command or option, or is an empty prefix.
+fn unknown_word<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
+    let is_name = |word: &str| word.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    let mut command = root;
     let mut previous = "";
-    for word in line.split(' ').take_while(|word| !["", "|", "&&", "#"].contains(word)) {
-        let is_former = if let Some(subcommand) = command.find_subcommand(word) {
+    for word in line.split(' ').take_while(|word| !["", "|", "&&", "#", "help", "--help"].contains(word)) {
+        let is_value = previous.starts_with("--");
+        let is_unknown = if let Some(subcommand) = command.find_subcommand(word) {
             command = subcommand;
-            command.is_hide_set() || command.get_name() != word
+            false
         } else if let Some(long) = word.strip_prefix("--") {
-            command.get_arguments().any(|arg| arg.get_all_aliases().unwrap_or_default().contains(&long))
+            let mut known = command.get_arguments().chain(root.get_arguments()).filter_map(Arg::get_long);
+            is_name(long) && !["", "version"].contains(&long) && !known.any(|name| name == long)
+        } else if command.has_subcommands() && !is_value {
+            // Anything but a name is a placeholder, after which the command is not known.
+            return is_name(word).then_some(word);
         } else {
-            word == "''" && !previous.starts_with("--")
+            word == "''" && !is_value
         };
-        if is_former {
+        if is_unknown {
             return Some(word);
         }
         previous = word;
@@ -172,16 +217,16 @@ fn texts_in(path: PathBuf) -> Vec<PathBuf> {
 #[test]
 fn manual_and_advice_use_the_listed_spellings() {
     let root = definition("");
-    assert_eq!(former_spelling(&root, "user add ada"), Some("add"));
-    assert_eq!(former_spelling(&root, "verify --repo team"), Some("--repo"));
+    assert_eq!(unknown_word(&root, "user add ada"), Some("add"));
+    assert_eq!(unknown_word(&root, "verify --repo team"), Some("--repo"));
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut findings = Vec::new();
     for name in ["README.md", "docs", "config", "cluster-cli", "node"] {
         for path in texts_in(repository.join(name)) {
             let text = std::fs::read_to_string(&path).unwrap();
-            for rest in ["cluster-cli ", "CliCommand::new(\""].into_iter().flat_map(|start| text.split(start).skip(1)) {
+            for rest in COMMAND_STARTS.into_iter().flat_map(|start| text.split(start).skip(1)) {
                 let line = rest.split(['`', '\n']).next().unwrap().replace('\\', "").replace("\"\"", "''");
-                let found = former_spelling(&root, line.split('"').next().unwrap());
+                let found = unknown_word(&root, line.split('"').next().unwrap());
                 findings.extend(found.map(|word| format!("{}: `{word}` in `{line}`", path.display())));
             }
         }

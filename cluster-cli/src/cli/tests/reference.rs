@@ -27,8 +27,7 @@ Without `--endpoint`, the CLI uses `LONGSHORE_ENDPOINTS`, then the cluster of th
 127.0.0.1:7001 to 7003.
 
 An image is `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, and can be [pasted with the registry's
-address](images.md#name-an-image). The prefix `/` means all repositories. Former spellings of commands
-and options still work, but are not listed.
+address](images.md#name-an-image). The prefix `/` means all repositories.
 
 ## Exit codes
 
@@ -142,7 +141,7 @@ fn shared_options(root: &Command) -> Vec<String> {
     let mut uses: BTreeMap<&str, BTreeMap<String, usize>> = BTreeMap::new();
     let mut pending = vec![root];
     while let Some(command) = pending.pop() {
-        pending.extend(command.get_subcommands().filter(|child| !child.is_hide_set()));
+        pending.extend(command.get_subcommands());
         for arg in own_arguments(root, command) {
             if let Some(long) = arg.get_long() {
                 *uses.entry(long).or_default().entry(render_argument(arg)).or_default() += 1;

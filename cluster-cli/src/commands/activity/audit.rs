@@ -38,7 +38,7 @@ pub(crate) struct Audit {
     #[arg(long = "limit", value_name = "N", default_value_t = 50)]
     last: usize,
     /// Show all records after this revision, oldest first
-    #[arg(long = "after", alias = "from", value_name = "REVISION", conflicts_with = "last")]
+    #[arg(long = "after", value_name = "REVISION", conflicts_with = "last")]
     from: Option<u64>,
     /// Keep running and print new records
     #[arg(long, short)]
@@ -59,7 +59,7 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "FILE", requires = "verify")]
     file: Option<PathBuf>,
     /// Require the chain to contain this previously saved hash (a record's `link`)
-    #[arg(long, alias = "noted", value_name = "LINK", requires = "verify")]
+    #[arg(long, value_name = "LINK", requires = "verify")]
     checkpoint: Option<String>,
     /// Set how long records are retained (minimum: 7d)
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with_all = ["follow", "verify"])]

@@ -36,7 +36,7 @@ Examples:
   cluster-cli events --keep 30d --keep-events 5000000    extend retention (default: 7 days, one million events)")]
 pub(crate) struct Events {
     /// Start at this revision. Default: the oldest retained event, or the next new event with --follow
-    #[arg(long = "since", alias = "from", value_name = "REVISION")]
+    #[arg(long = "since", value_name = "REVISION")]
     from: Option<u64>,
     /// Start after the event with this id
     #[arg(long, value_name = "ID", conflicts_with = "from")]

@@ -41,7 +41,7 @@ pub(crate) struct CommonArgs {
     #[arg(value_name = "URL", required = true, value_parser = Target::parse)]
     pub(crate) targets: Vec<Target>,
     /// Baseline registry to compare with, measured in alternating rounds
-    #[arg(long, alias = "beside", value_name = "URL", value_parser = Target::parse)]
+    #[arg(long, value_name = "URL", value_parser = Target::parse)]
     pub(crate) compare_with: Option<Target>,
     /// End each measurement after this time, even if its count is not reached
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with = "compare_with")]

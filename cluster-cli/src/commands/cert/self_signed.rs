@@ -29,16 +29,15 @@ pub(crate) struct Certificate {
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
     /// Time until the certificate expires, rounded up to whole days
-    #[arg(long = "ttl", alias = "days", value_name = "DURATION", default_value = "365d", value_parser = days)]
+    #[arg(long = "ttl", value_name = "DURATION", default_value = "365d", value_parser = days)]
     pub(crate) days: u32,
     /// Output directory for the certificate and key
     #[arg(long = "output", value_name = "DIR", default_value = ".")]
     pub(crate) out: PathBuf,
 }
 
-/// A number without a unit counts days.
 fn days(text: &str) -> Result<u32, String> {
-    match text.parse::<u64>().or_else(|_| duration_ms(text).map(|ms| ms.div_ceil(86_400_000)))? {
+    match duration_ms(text)?.div_ceil(86_400_000) {
         days @ 1..=825 => Ok(days as u32),
         _ => Err("expected 1d to 825d".to_owned()),
     }

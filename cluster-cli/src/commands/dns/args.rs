@@ -36,7 +36,6 @@ pub(crate) enum DnsCommand {
     /// Show the DNS settings and which regions receive clients
     Show(CommonArgs),
     /// Explain how the region for a client IP address is chosen
-    #[command(alias = "why")]
     #[command(after_help = "\
 Example:
   cluster-cli dns explain 192.0.2.7
@@ -74,7 +73,6 @@ The longest matching prefix wins. While the mapped region is unhealthy, its clie
         endpoints: Endpoints,
     },
     /// Set or delete TXT records in the registry's zone
-    #[command(alias = "text")]
     #[command(after_help = "\
 Examples:
   cluster-cli dns txt _acme-challenge gfj9Xq…      publish an ACME DNS-01 challenge
@@ -92,7 +90,6 @@ Examples:
     /// Print the delegation records to add to the parent zone
     Delegation(CommonArgs),
     /// Generate a DNSSEC signing key. Adding a second key starts a rollover
-    #[command(alias = "add-key")]
     CreateKey(Endpoints),
     /// Permanently delete a DNSSEC signing key
     RemoveKey {
@@ -132,7 +129,7 @@ pub(crate) struct DnsSet {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(crate) regions_per_answer: Option<u32>,
     /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). "" allows any
-    #[arg(long = "caa", alias = "issuer", value_name = "DOMAIN")]
+    #[arg(long = "caa", value_name = "DOMAIN")]
     pub(crate) issuers: Vec<String>,
     /// Do not ask for confirmation
     #[arg(long)]

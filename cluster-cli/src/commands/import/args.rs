@@ -17,7 +17,6 @@ use crate::{CommonArgs, Failure};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportCommand {
     /// Copy another registry, an OCI layout, a `docker save` archive, or the storage of CNCF distribution
-    #[command(aliases = ["create", "add"])]
     Start(Box<ImportStart>),
     /// Show an import's progress, rate, ETA and failed images
     #[command(after_help = "Examples:\n  cluster-cli import status old --wait")]
@@ -88,7 +87,6 @@ pub(crate) enum ImportCommand {
     },
     /// Delete an import. The images that it copied remain, and retention applies to them
     #[command(after_help = "Examples:\n  cluster-cli import cancel old")]
-    #[command(aliases = ["remove", "delete"])]
     Cancel {
         #[command(flatten)]
         import: Named,
@@ -193,7 +191,7 @@ pub(crate) struct ImportStart {
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Show progress until the first pass ends. Exit with code 1 if an image fails
-    #[arg(long, alias = "watch")]
+    #[arg(long)]
     pub(super) wait: bool,
     #[command(flatten)]
     pub(super) common: CommonArgs,

@@ -42,7 +42,7 @@ pub(crate) struct Connection {
     #[arg(long = "allow-port", value_name = "PORT")]
     allow_ports: Vec<u16>,
     /// Allow unencrypted http:// URLs
-    #[arg(long, alias = "plain")]
+    #[arg(long)]
     allow_http: bool,
     /// Do not check that the registry answers and accepts the login
     #[arg(long = "skip-checks")]

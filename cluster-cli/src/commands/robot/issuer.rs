@@ -20,7 +20,6 @@ Examples:
 Every node fetches the identity provider's keys from that address.")]
     Approve(Approval),
     /// Revoke an approval. The team robots that rely on it can no longer log in
-    #[command(alias = "withdraw")]
     Revoke(Approval),
 }
 

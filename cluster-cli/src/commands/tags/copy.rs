@@ -20,18 +20,13 @@ pub(crate) struct TagsCopy {
     #[arg(value_name = "IMAGE", value_parser = value_parsers::image_target)]
     image: (RepositoryName, String),
     /// The tag to set, as REPOSITORY:TAG
-    #[arg(value_name = "TARGET", value_parser = parse_target)]
+    #[arg(value_name = "TARGET", value_parser = value_parsers::tagged_image)]
     target: (RepositoryName, Tag),
     /// Show what would change, without changing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     common: CommonArgs,
-}
-
-fn parse_target(text: &str) -> Result<(RepositoryName, Tag), String> {
-    let (repository, tag) = value_parsers::repository_and_tag(text)?;
-    Ok((repository, tag.ok_or("expected REPOSITORY:TAG")?))
 }
 
 pub(super) async fn copy(TagsCopy { image, target, dry_run, common }: TagsCopy) -> Result<(), Failure> {

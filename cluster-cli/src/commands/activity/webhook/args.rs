@@ -41,7 +41,7 @@ pub(crate) enum WebhookCommand {
         #[command(flatten)]
         hook: WebhookSelector,
         /// First revision to deliver
-        #[arg(long = "since", alias = "from", value_name = "REVISION")]
+        #[arg(long = "since", value_name = "REVISION")]
         from: u64,
     },
     /// Pause delivery. The webhook keeps its position in the feed
@@ -148,7 +148,7 @@ pub(crate) struct WebhookAllow {
     #[arg(long = "port", value_name = "PORT")]
     pub(crate) ports: Vec<u16>,
     /// Unencrypted http:// URLs, including port 80
-    #[arg(long = "http", alias = "plain")]
+    #[arg(long = "http")]
     pub(crate) plain: bool,
     #[command(flatten)]
     pub(crate) common: CommonArgs,
