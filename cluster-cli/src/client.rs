@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use clap::Args;
 use domain::text::escape;
+use futures_util::TryFutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use proto::admin::{AdminClient, ClusterStatusRequest, NodeStatusRequest};
 use tonic::metadata::MetadataValue;
@@ -127,8 +128,10 @@ impl Endpoints {
                 Err(reason) => connect::unavailable_status(&reason),
                 Ok((client, authenticated)) => {
                     let is_dry_run = options.is_write && dry_run::is_requested();
-                    let client = client.with_dry_run(is_dry_run);
-                    match tls::resolver::timeout(deadline, attempt(client.clone())).await {
+                    let checked = older_node::refuse(&client, endpoint, options.is_write);
+                    let client = client.clone().with_dry_run(is_dry_run);
+                    let call = checked.and_then(|()| attempt(client.clone()));
+                    match tls::resolver::timeout(deadline, call).await {
                         Ok(Ok(())) => {
                             match client.change() {
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
@@ -170,20 +173,7 @@ impl Endpoints {
             }
             failures.push((endpoint, status));
         }
-        // Prefer an error that carries a hint, because it is more useful than a connection failure.
-        let explained = failures.iter().find(|(_, status)| hint_from_status(status).is_some());
-        if let Some((endpoint, status)) = explained {
-            return Err(endpoint_failure(endpoint, status));
-        }
-        let lines = failures.iter().map(|(endpoint, status)| format!("{endpoint}   {}", status.message())).collect();
-        let hint = match &failures[..] {
-            [(endpoint, _)] if *endpoint == INSTALLED_SOCKET && rustix::process::geteuid().is_root() => START_HINT,
-            [(endpoint, status)] if endpoint.starts_with("unix:") && status.message() == "permission denied" => {
-                SUDO_HINT
-            }
-            _ => NO_NODE_HINT,
-        };
-        Err(Failure::unavailable("no node is available", hint).with_details(lines))
+        Err(exhausted(&failures))
     }
 
     /// True if a first request failed because this machine has no login, or was given the wrong port.
@@ -195,6 +185,22 @@ impl Endpoints {
             || (failure.hint == NO_NODE_HINT
                 && (is_default || failure.details.iter().all(|line| is_wrong_port(line) || is_closed(line))))
     }
+}
+
+/// The error of a call for which every endpoint was unavailable.
+fn exhausted(failures: &[(&String, Status)]) -> Failure {
+    // Prefer an error that carries a hint, because it is more useful than a connection failure.
+    let explained = failures.iter().find(|(_, status)| hint_from_status(status).is_some());
+    if let Some((endpoint, status)) = explained {
+        return endpoint_failure(endpoint, status);
+    }
+    let lines = failures.iter().map(|(endpoint, status)| format!("{endpoint}   {}", status.message())).collect();
+    let hint = match failures {
+        [(endpoint, _)] if *endpoint == INSTALLED_SOCKET && rustix::process::geteuid().is_root() => START_HINT,
+        [(endpoint, status)] if endpoint.starts_with("unix:") && status.message() == "permission denied" => SUDO_HINT,
+        _ => NO_NODE_HINT,
+    };
+    Failure::unavailable("no node is available", hint).with_details(lines)
 }
 
 /// One try of a call at one node.
@@ -266,7 +272,8 @@ async fn call_with_deadline<Q, T>(
         let message = format!("cannot connect to the node at {endpoint}: {reason}");
         Failure::new(failure_from_status(&status).exit, message, hint)
     })?;
-    match tls::resolver::timeout(WRITE_DEADLINE, rpc(&client, request)).await {
+    let call = older_node::refuse(&client, endpoint, true).and_then(|()| rpc(&client, request));
+    match tls::resolver::timeout(WRITE_DEADLINE, call).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) if is_transport_error(&status) => Err(endpoint_failure(endpoint, &status)),
         Ok(Err(status)) => Err(failure_from_status(&status)),
@@ -309,8 +316,8 @@ pub(crate) fn failure_from_status(status: &Status) -> Failure {
         return Failure::unavailable(CONNECTION_CLOSED, hint);
     }
     let exit = match status.code() {
-        // Another node may know the key, so the call has failed over. But waiting does not help.
-        _ if connect::is_untrusted(status) => Exit::Failed,
+        // Another node may accept the call, so it has failed over. But waiting does not help.
+        _ if connect::is_untrusted(status) || older_node::is_refusal(status) => Exit::Failed,
         Code::FailedPrecondition => Exit::Refused,
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => Exit::Unavailable,
         Code::InvalidArgument => Exit::Usage,

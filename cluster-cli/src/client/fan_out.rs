@@ -91,27 +91,19 @@ impl Target {
         Ok(Target { node, region, member, address, route: Ok((endpoint.to_owned(), status)) })
     }
 
-    /// Returns `None` if the node runs a release without diagnostics.
     pub(crate) async fn call<Q: Clone, T>(
         &self,
         deadline: Duration,
         request: Q,
         rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
-    ) -> Result<Option<T>, Failure> {
+    ) -> Result<T, Failure> {
         let hint = "start that node or reconnect it; if it is running, repeat this command on its machine";
-        let (endpoint, status) = self.route.as_ref().map_err(|cause| {
+        let (endpoint, _) = self.route.as_ref().map_err(|cause| {
             Failure::unavailable(format!("node {} at {} is unreachable: {cause}", self.node, self.address), hint)
         })?;
-        // An older node also drops the commit from the statuses that it passes on, so try the target itself.
-        let is_current = async || node_status(&self.address, READ.deadline).await.is_ok_and(|own| own.commit.is_some());
-        let endpoint = match status.commit {
-            Some(_) => endpoint,
-            None if is_current().await => &self.address,
-            None => return Ok(None),
-        };
         let options = CallOptions { deadline, is_write: false };
         let response = Endpoints::new(vec![endpoint.clone()]).call(options, &request, rpc).await;
-        response.map(Some).map_err(|failure| match failure.details.first() {
+        response.map_err(|failure| match failure.details.first() {
             Some(cause) => Failure::unavailable(cause, hint),
             None => failure,
         })

@@ -1,47 +1,106 @@
-//! Recognizes the answers of nodes that run an older release. Their wording can no longer change.
+//! Refuses to use a node of an unsupported release. It would ignore the fields that it does not know, and report
+//! success.
 
-use proto::admin::{PreviewChangeResponse, Warning, WarningCode};
+use std::collections::BTreeSet;
 
-use crate::failure::{Exit, Failure};
+use proto::admin::{ListReportersRequest, NodeStatusRequest};
+use tokio::sync::Mutex;
+use tonic::{Code, Status};
 
-/// How releases without members refuse an empty `region`, and an unknown kind of change.
-const OLDER_RELEASE_REFUSALS: [&str; 2] = ["invalid region name ``", "the request contains no change"];
+use super::{Client, registry, with_hint};
 
-/// Replaces the error with which an older node refuses a request that names a member.
-pub(crate) fn explain_older_node(failure: Failure) -> Failure {
-    if failure.exit != Exit::Usage || !OLDER_RELEASE_REFUSALS.iter().any(|text| failure.message.contains(text)) {
-        return failure;
-    }
-    let message = "the node runs an older release, which does not support this request; nothing was changed";
-    let hint = "upgrade all nodes; until then, each region has one member, and takes no --member or --zone";
-    Failure::failed(message, hint)
+const MESSAGE: &str = "this node runs a release before 853f3a62, which this cluster-cli does not support";
+const HINT: &str = "upgrade every node to 853f3a62 first, or stop all nodes and start them with this release; see \
+                    docs/operating/upgrades.md";
+
+/// The code lets a call fail over to another node.
+pub(crate) fn refusal() -> Status {
+    with_hint(Code::Unavailable, MESSAGE, HINT)
 }
 
-/// Gives warnings the one code that `apply` needs.
-pub(crate) fn with_codes(warnings: Vec<String>) -> Vec<Warning> {
-    let classify = |text: String| {
-        let is_unclaimed = text.starts_with("the grant is unclaimed") || text.starts_with("the group `");
-        Warning { code: if is_unclaimed { WarningCode::Unclaimed.into() } else { 0 }, text }
-    };
-    warnings.into_iter().map(classify).collect()
+pub(super) fn is_refusal(status: &Status) -> bool {
+    status.message() == MESSAGE
 }
 
-pub(crate) fn with_totals(mut preview: PreviewChangeResponse) -> PreviewChangeResponse {
-    if preview.totals.is_empty() {
-        preview.totals = preview.details.iter().filter(|line| !line.starts_with("Delete ")).cloned().collect();
+/// Asks each endpoint once. The registry's port is asked only before a change, because anonymous clients may not ask.
+pub(super) async fn refuse(client: &Client, endpoint: &str, is_write: bool) -> Result<(), Status> {
+    static SUPPORTED: Mutex<BTreeSet<String>> = Mutex::const_new(BTreeSet::new());
+    let is_registry = registry::is_url(endpoint);
+    if (is_registry && !is_write) || SUPPORTED.lock().await.contains(endpoint) {
+        return Ok(());
     }
-    preview
+    let is_supported = if is_registry { has_reporters(client).await } else { has_format_level(client).await };
+    match is_supported {
+        Ok(true) => _ = SUPPORTED.lock().await.insert(endpoint.to_owned()),
+        Ok(false) => return Err(refusal()),
+        // The call itself names the role that it needs. A member accepts a repeated `init` or `join` without a login.
+        Err(status) if status.code() == Code::PermissionDenied => {}
+        Err(status) if status.code() == Code::Unauthenticated && !is_registry => {}
+        Err(status) => return Err(status),
+    }
+    Ok(())
+}
+
+async fn has_format_level(client: &Client) -> Result<bool, Status> {
+    Ok(client.node_status(NodeStatusRequest {}).await?.format_level_max >= version::FORMAT_LEVEL_MIN)
+}
+
+/// An account cannot read a node's status. But it may call this method, which 853f3a62 introduced.
+async fn has_reporters(client: &Client) -> Result<bool, Status> {
+    match client.list_reporters(ListReportersRequest { limit: 1, ..Default::default() }).await {
+        Err(status) if status.code() == Code::NotFound => Ok(false),
+        listed => listed.map(|_| true),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::sync::Arc;
 
-    #[test]
-    fn refusal_of_an_older_node_asks_for_an_upgrade() {
-        let refusal = Failure::usage("a:1: invalid region name ``: use 1 to 32 lower-case letters", "");
-        assert!(explain_older_node(refusal).hint.starts_with("upgrade"));
-        let other = Failure::usage("a:1: there is no region `oslo`", "");
-        assert_eq!(explain_older_node(other.clone()), other);
+    use bytes::Bytes;
+    use proto::rpc::{Call, Tunnel};
+
+    use super::*;
+    use crate::client::failure_from_status;
+    use crate::failure::Exit;
+
+    /// Gives the same answer to every call.
+    #[derive(Debug)]
+    struct FakeNode(Result<Vec<u8>, Code>);
+
+    impl Tunnel for FakeNode {
+        fn unary(self: Arc<Self>, _: &'static str, _: Bytes) -> Call<Bytes> {
+            Box::pin(async move { self.0.clone().map(Bytes::from).map_err(|code| Status::new(code, "")) })
+        }
+
+        fn streaming(self: Arc<Self>, method: &'static str, _: Bytes) -> Call<tonic::body::Body> {
+            unreachable!("{method}")
+        }
+    }
+
+    async fn check(endpoint: &str, answer: Result<Vec<u8>, Code>) -> Result<(), Status> {
+        refuse(&Client::through(Arc::new(FakeNode(answer))), endpoint, true).await
+    }
+
+    #[tokio::test]
+    async fn node_must_support_the_lowest_format_level() {
+        // `format_level_max` is the varint in field 14.
+        let status = |level: u32| Ok(vec![14 << 3, level.try_into().unwrap()]);
+        for answer in [Ok(Vec::new()), status(version::FORMAT_LEVEL_MIN - 1)] {
+            let failure = failure_from_status(&check("level:1", answer).await.unwrap_err());
+            assert_eq!((failure.exit, failure.hint.as_str()), (Exit::Failed, HINT));
+        }
+        check("level:1", status(version::FORMAT_LEVEL_MIN)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn registry_must_know_the_newest_method() {
+        assert!(is_refusal(&check("https://method.test", Err(Code::NotFound)).await.unwrap_err()));
+        check("https://method.test", Ok(Vec::new())).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn node_that_cannot_answer_gets_no_change() {
+        assert_eq!(check("failing:1", Err(Code::Internal)).await.unwrap_err().code(), Code::Internal);
     }
 }

@@ -10,7 +10,7 @@ impl Endpoints {
     /// Puts the nodes inside the placement of `prefix` first. A node outside refuses by itself under strict residency.
     pub(crate) async fn inside_placement(self, prefix: &str) -> Endpoints {
         let request = LocateRequest { prefix: prefix.to_owned() };
-        // An older node lacks this call. The transfer reports any other failure.
+        // The transfer reports any failure.
         let Ok(located) = self.clone().quiet().call(READ, &request, Client::locate).await else { return self };
         if !located.is_outside {
             return self;

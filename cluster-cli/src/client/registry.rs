@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
 use super::secrets::{self, Credentials};
-use super::{Endpoints, endpoint_failure, plaintext, with_hint};
+use super::{Endpoints, endpoint_failure, older_node, plaintext, with_hint};
 use crate::failure::{Exit, Failure};
 use crate::keys::{AccountLogin, ConfigDirectory, SecretSource};
 use crate::value_parsers::host_port;
@@ -205,10 +205,7 @@ fn to_status(url: &str, status: StatusCode, code: Option<Code>, error: &Value) -
     match (status.as_u16(), code) {
         (401, _) => logged_out(url, message),
         (_, Some(code)) => with_hint(code, message, error["hint"].as_str().unwrap_or_default()),
-        (404, None) if error["code"] == "not_found" => {
-            let message = "this node runs an older release, which accepts cluster-cli only with an operator's key";
-            with_hint(Code::Unavailable, message, "use another region, or ask an operator to upgrade the registry")
-        }
+        (404, None) if error["code"] == "not_found" => older_node::refusal(),
         (429, None) => with_hint(Code::ResourceExhausted, message, "retry later"),
         (500.., None) => with_hint(Code::DeadlineExceeded, message, UNKNOWN_OUTCOME_HINT),
         _ => with_hint(Code::Unknown, message, "check the address, and that any proxy forwards /api"),

@@ -127,9 +127,8 @@ async fn download(
     };
     if let Some(key) = key {
         let section = key.seal_backup_section(&cluster_keys).filter(|_| !cluster_keys.is_empty());
-        let section = section.ok_or_else(|| {
-            Failure::failed("the node did not send the cluster's keys", "upgrade the node, or omit --key-file")
-        })?;
+        let section =
+            section.ok_or_else(|| Failure::failed("the node did not send the cluster's keys", "omit --key-file"))?;
         out.write_all(&section).map_err(write_error)?;
         summary.bytes += section.len() as u64;
     }

@@ -4,7 +4,6 @@ use clap::Args;
 use proto::admin::CordonRequest;
 
 use super::members::Scope;
-use crate::client::older_node::explain_older_node;
 use crate::output::{outln, units};
 use crate::{Client, Endpoints, Failure, WRITE};
 
@@ -28,7 +27,7 @@ pub(crate) struct Cordon {
 pub(crate) async fn set_cordoned(Cordon { scope, endpoints }: Cordon, cordoned: bool) -> Result<(), Failure> {
     let (region, member) = scope.to_wire();
     let request = CordonRequest { region, member, cordoned };
-    let response = endpoints.call(WRITE, &request, Client::cordon).await.map_err(explain_older_node)?;
+    let response = endpoints.call(WRITE, &request, Client::cordon).await?;
     let revision = units::thousands(response.revision);
     if cordoned {
         outln!("{scope} is cordoned as of revision {revision}: it keeps serving, but no new clients are routed to it");

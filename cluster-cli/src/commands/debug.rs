@@ -56,7 +56,7 @@ struct NodeEntry<'a> {
     omissions: Vec<String>,
 }
 
-type Reply = Result<Option<DebugInfoResponse>, Failure>;
+type Reply = Result<DebugInfoResponse, Failure>;
 
 pub(crate) async fn run(DebugCommand::Bundle(options): DebugCommand) -> Result<(), Failure> {
     let Bundle { output_file, common: CommonArgs { endpoints, output } } = options;
@@ -101,11 +101,10 @@ fn add_node<'a>(archive: &mut Archive, target: &'a Target, reply: Reply) -> Node
     let mut files = Vec::from_iter(route.iter().map(|(_, status)| ("status.json", format!("{:#}\n", json!(status)))));
     let reachable = reply.is_ok();
     let mut omissions = match reply {
-        Ok(Some(DebugInfoResponse { metrics, events, config, omissions })) => {
+        Ok(DebugInfoResponse { metrics, events, config, omissions }) => {
             files.extend([("config.toml", config), ("metrics.txt", metrics), ("events.jsonl", events)]);
             omissions
         }
-        Ok(None) => vec!["only the status is included: this node or the endpoint runs an older release".to_owned()],
         Err(failure) => vec![failure.message],
     };
     // The name comes from the network, and becomes part of a path.

@@ -73,16 +73,12 @@ pub(crate) async fn run(options: Doctor) -> Result<(), Failure> {
 }
 
 async fn check_node(target: &Target) -> Vec<Row> {
-    let not_checked = |result: CheckResult, message, hint| {
-        vec![Finding { check: "node".to_owned(), result: result.into(), message, hint, ..Finding::default() }]
-    };
     let findings = match target.call(DEADLINE, DiagnoseRequest { node: target.node }, Client::diagnose).await {
-        Ok(Some(response)) => response.findings,
-        Ok(None) => {
-            let message = "not checked: this node or the endpoint runs an older release".to_owned();
-            not_checked(CheckResult::Warning, message, "upgrade it".to_owned())
+        Ok(response) => response.findings,
+        Err(Failure { message, hint, .. }) => {
+            let result = CheckResult::Failed.into();
+            vec![Finding { check: "node".to_owned(), result, message, hint, ..Finding::default() }]
         }
-        Err(failure) => not_checked(CheckResult::Failed, failure.message, failure.hint),
     };
     findings.into_iter().map(|finding| Row::new(&target.region, &target.member, finding)).collect()
 }
@@ -115,7 +111,7 @@ pub(super) async fn before_join(node: &str, request: CheckJoinRequest) -> Result
     let rows = match check_join(node, request).await {
         Ok(rows) => rows,
         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-        // The node is a member already, runs an older release or rejects the arguments. The join handles each case.
+        // The node is a member already, is unsupported or rejects the arguments. The join handles each case.
         Err(_) => return Ok(()),
     };
     let problems = rows.iter().filter(|row| matches!(row.result, Outcome::Warning | Outcome::Failed));

@@ -10,7 +10,6 @@ use policy::gates::normalize_gate;
 use proto::admin::{GatePreview, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest};
 
 use crate::commands::listing::{self, ListOptions};
-use crate::commands::policies::policy::rpc::probe_team;
 use crate::output::{Cell, Style, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -134,13 +133,7 @@ async fn change(target: GateTarget, settings: Option<GateSettings>) -> Result<()
     let GateTarget { prefix, dry_run, team, common } = target;
     let subject = format!("gate for {}", describe_prefix(&prefix));
     let request = SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run, team };
-    let send = async |client: &Client, request| {
-        if team {
-            probe_team(client).await?;
-        }
-        client.set_gate(request).await
-    };
-    let response = common.endpoints.call(WRITE, &request, send).await?;
+    let response = common.endpoints.call(WRITE, &request, Client::set_gate).await?;
     warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |colour| match &request.settings {

@@ -2,9 +2,8 @@
 
 use clap::Args;
 use domain::Network;
-use proto::admin::{ListBlocksRequest, SetGrantRequest, ShowScanDatabaseRequest};
+use proto::admin::SetGrantRequest;
 
-use crate::client::dry_run;
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
 use crate::commands::access::rpc::access_for;
 use crate::commands::listing;
@@ -120,17 +119,7 @@ pub(crate) async fn set_grant(
 ) -> Result<u64, Failure> {
     let actions = Some(permissions);
     let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
-    let send = async |client: &Client, request: SetGrantRequest| {
-        if (permissions.scan || permissions.bypass) && !dry_run::is_requested() && !endpoints.is_registry() {
-            // An older node would ignore these permissions and report success, but it rejects this call.
-            client.show_scan_database(ShowScanDatabaseRequest {}).await?;
-        }
-        if permissions.report && !dry_run::is_requested() && !endpoints.is_registry() {
-            client.list_blocks(ListBlocksRequest::default()).await?;
-        }
-        client.set_grant(request).await
-    };
-    let response = endpoints.call(WRITE, &request, send).await?;
+    let response = endpoints.call(WRITE, &request, Client::set_grant).await?;
     warn(&response.warnings);
     Ok(response.revision)
 }

@@ -5,11 +5,8 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use domain::role::team_name;
 use proto::admin::{Principal, SetGroupRequest};
-use tonic::Code;
 
-use crate::client::dry_run;
 use crate::commands::access::rpc::{access_for, all_groups, fetch_access};
-use crate::commands::user::{UserGroups, set_groups};
 use crate::output::{outln, table, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
@@ -93,20 +90,7 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     groups.extend(is_member.then(|| group.clone()));
     let (add, remove) = if is_member { (vec![name.clone()], vec![]) } else { (vec![], vec![name.clone()]) };
     let request = SetGroupRequest { group, replace: false, add, remove };
-    let send = async |client: &Client, request| match client.set_group(request).await {
-        Err(status)
-            if !is_team_group
-                && !dry_run::is_requested()
-                && matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) =>
-        {
-            Ok(None)
-        }
-        response => response.map(Some),
-    };
-    // Until all nodes are upgraded, the only way is to write back the account's list of groups.
-    let Some(response) = endpoints.call(WRITE, &request, send).await? else {
-        return set_groups(UserGroups { name, groups, endpoints }).await;
-    };
+    let response = endpoints.call(WRITE, &request, Client::set_group).await?;
     warn(&response.warnings);
     let none = if is_team_group { "no team group" } else { "no group" };
     let groups = if groups.is_empty() { none.to_owned() } else { groups.join(", ") };

@@ -108,7 +108,7 @@ async fn status(image: Image, CommonArgs { endpoints, output }: CommonArgs) -> R
 fn render_status(name: &str, image: &ImageStatusResponse, colour: bool) -> String {
     let blobs = units::count(image.blobs, "blob");
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
-    let state = image_state(image);
+    let state = ImageState::from_code(&image.availability);
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
             _ if state.is_broken() => state_cell(state),
@@ -164,15 +164,6 @@ pub(super) fn progress_line(image: &ImageStatusResponse, region: &ImageInRegion)
         // Rounding hides a small rest, such as the config.
         rest if arrived == total => format!("{name} still needs {} of {total}{outlook}", units::bytes(rest)),
         _ => format!("{name} has {arrived} of {total}{outlook}"),
-    }
-}
-
-/// Whether the image can be pulled. An older node sends no `availability`.
-pub(crate) fn image_state(image: &ImageStatusResponse) -> ImageState {
-    match image.availability.as_str() {
-        "" if image.lost_blobs > 0 => ImageState::Unavailable,
-        "" if image.partial => ImageState::PartlyCached,
-        code => ImageState::from_code(code),
     }
 }
 

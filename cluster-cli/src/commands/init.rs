@@ -10,7 +10,6 @@ use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCo
 use super::members::NewMemberArgs;
 use super::setup::first::FirstMachine;
 use super::token::NODE_ADVICE;
-use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
 use crate::client::{call_uninitialized_node, connect, membership};
 use crate::cluster::{Node, short_cluster_id};
@@ -39,7 +38,7 @@ pub(crate) struct Init {
     #[command(flatten)]
     new_member: NewMemberArgs,
     /// Latitude and longitude of the region in degrees. Default: region.location in the node's configuration
-    #[arg(long, alias = "place", value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
+    #[arg(long, value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
     location: Option<Coordinates>,
     /// Regions that must store a push before it is acknowledged: local, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = durability)]
@@ -113,9 +112,9 @@ pub(crate) async fn local_node(explicit: Option<String>, member: Option<&str>) -
     }
     let routed = tls::resolver::timeout(READ.deadline, async { source_address(member?).await }).await.ok().flatten();
     let routed = routed.filter(|ip| !ip.is_loopback()).map(|ip| SocketAddr::new(ip, DEFAULT_PEER_PORT).to_string());
-    let on_loopback = find_node(LOCAL_NODES).await;
+    let on_loopback = find_node(LOCAL_NODES, is_uninitialized).await;
     match &routed {
-        Some(routed) => find_node([on_loopback, routed]).await.to_owned(),
+        Some(routed) => find_node([on_loopback, routed], is_uninitialized).await.to_owned(),
         None => on_loopback.to_owned(),
     }
 }
@@ -130,17 +129,23 @@ async fn source_address(member: &str) -> Option<IpAddr> {
 }
 
 /// Returns the first uninitialized candidate. Falls back to the first that is listening, then to the last.
-async fn find_node(candidates: [&str; 2]) -> &str {
+async fn find_node(candidates: [&str; 2], is_uninitialized: impl AsyncFn(&str) -> Option<bool>) -> &str {
     let mut listening = None;
     for endpoint in candidates {
-        let Ok(client) = connect::connect_plaintext(endpoint).await else { continue };
-        let status = tls::resolver::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
-        if matches!(status, Ok(Ok(status)) if status.node == 0) {
-            return endpoint;
+        match is_uninitialized(endpoint).await {
+            Some(true) => return endpoint,
+            Some(false) => listening = listening.or(Some(endpoint)),
+            None => {}
         }
-        listening.get_or_insert(endpoint);
     }
     listening.unwrap_or(candidates[1])
+}
+
+/// `None` if nothing listens at the endpoint.
+async fn is_uninitialized(endpoint: &str) -> Option<bool> {
+    let client = connect::connect_plaintext(endpoint).await.ok()?;
+    let status = tls::resolver::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
+    Some(matches!(status, Ok(Ok(status)) if status.node == 0))
 }
 
 /// Creates a cluster on an uninitialized node and stores it as the default for later commands.
@@ -163,7 +168,7 @@ pub(crate) async fn init_node(
         operator_key: home.load_or_create_key()?.id().as_bytes().to_vec().into(),
         requires_login,
     };
-    let response = call_uninitialized_node(endpoint, request, Client::init).await.map_err(explain_older_node)?;
+    let response = call_uninitialized_node(endpoint, request, Client::init).await?;
     let InitResponse { node, believed: membership, .. } = response;
     let initialized = node_from_wire(node.unwrap_or_default());
     membership::save_and_select_cluster(&home, &initialized.cluster, endpoint, membership)?;
@@ -188,9 +193,14 @@ mod tests {
 
     #[tokio::test]
     async fn node_is_found_at_either_address() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (open, closed) = (listener.local_addr().unwrap().to_string(), "unix:/nonexistent/admin.sock");
-        let found = tokio::join!(find_node([&open, closed]), find_node([closed, &open]));
-        assert_eq!(found, (open.as_str(), open.as_str()));
+        let is_uninitialized = async |endpoint: &str| (endpoint != "closed").then_some(endpoint == "new");
+        for (candidates, expected) in [
+            (["member", "closed"], "member"),
+            (["closed", "member"], "member"),
+            (["member", "new"], "new"),
+            (["closed", "closed"], "closed"),
+        ] {
+            assert_eq!(find_node(candidates, is_uninitialized).await, expected);
+        }
     }
 }

@@ -12,7 +12,6 @@ use tokio::net::UnixStream;
 
 use self::watch::watch_join;
 use crate::client::connect::connect_plaintext;
-use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
 use crate::client::{call_uninitialized_node, membership};
 use crate::cluster::{Cluster, Node, short_cluster_id};
@@ -57,7 +56,7 @@ pub(crate) struct Join {
     #[command(flatten)]
     token: JoinToken,
     /// Latitude and longitude of the region in degrees. Default: region.location in the node's configuration
-    #[arg(long, alias = "place", value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
+    #[arg(long, value_name = "LAT,LON", value_parser = coordinates, allow_hyphen_values = true)]
     location: Option<Coordinates>,
     /// Id of the member's node to replace. Its blob store is treated as lost, unless the new node has it
     #[arg(long, value_name = "NODE", conflicts_with = "attach")]
@@ -202,8 +201,7 @@ pub(crate) fn join_request(address: &str, new_member: &NewMemberArgs, token: Opt
 /// Sends `request` to the node at `endpoint`. Returns the node's new status and its admin socket, through which the CLI
 /// can query the cluster from that machine.
 pub(crate) async fn join_node(endpoint: &str, request: JoinRequest) -> Result<(Node, String), Failure> {
-    let response =
-        call_uninitialized_node(endpoint, request.clone(), Client::join).await.map_err(explain_older_node)?;
+    let response = call_uninitialized_node(endpoint, request.clone(), Client::join).await?;
     let JoinResponse { node, socket } = response;
     if !request.token.is_empty() {
         membership::refresh(&request.member).await;

@@ -11,7 +11,6 @@ use domain::MemberName;
 use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse, Policy};
 
 use self::rpc::{impact_json, leave_request, preview_leave, send_leave};
-use crate::client::older_node::explain_older_node;
 use crate::cluster::Cluster;
 use crate::commands::delete::tag_list;
 use crate::commands::dns::name::check_leave;
@@ -110,7 +109,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
 async fn cancel_leave(endpoints: &Endpoints, scope: &Scope, output: Output) -> Result<(), Failure> {
     let (region, member) = scope.to_wire();
     let request = CallOffLeaveRequest { region, member };
-    let response = endpoints.call(WRITE, &request, Client::call_off_leave).await.map_err(explain_older_node)?;
+    let response = endpoints.call(WRITE, &request, Client::call_off_leave).await?;
     let text = format!("decommission of {scope} cancelled at revision {}\n", units::thousands(response.revision));
     output.print(&response, |_| text)
 }

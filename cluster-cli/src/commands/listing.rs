@@ -79,8 +79,7 @@ pub(super) async fn warn_if_stale(endpoints: &Endpoints) {
         return;
     }
     let status = endpoints.call(READ, &admin::NodeStatusRequest {}, Client::node_status).await;
-    if let Ok(admin::NodeStatusResponse { region, member, quorum_heard: false, .. }) = status {
-        let member = health::cluster::member_name(&region, &member);
+    if let Ok(admin::NodeStatusResponse { member, quorum_heard: false, .. }) = status {
         errln!("warning: this may be out of date, because {member} has no quorum; run `cluster-cli status`");
     }
 }

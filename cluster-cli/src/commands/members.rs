@@ -1,7 +1,6 @@
 //! The options that name a member, and tables with a row for each member.
 //!
-//! A node of an older release ignores fields that it does not know. So a request that names a member leaves `region`
-//! empty, and such a node refuses it instead of applying it to the whole region.
+//! A request has either `region` or a message that names the member and its region, never both.
 
 use std::fmt;
 
@@ -79,7 +78,7 @@ impl NewMemberArgs {
         self.member.as_ref().map_or(self.region.as_str(), MemberName::as_str)
     }
 
-    /// The fields `region` and `new_member` of a request. It is one that older nodes accept, if possible.
+    /// The fields `region` and `new_member` of a request.
     pub(crate) fn to_wire(&self) -> (String, Option<NewMember>) {
         let region = self.region.to_string();
         if self.name() == region && self.zone.is_none() {
@@ -141,7 +140,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn request_for_a_member_names_no_region_that_an_older_node_could_use() {
+    fn request_names_either_a_region_or_a_member() {
         assert_eq!(scope("paris", None).to_wire(), ("paris".to_owned(), None));
         for name in ["paris", "paris-2"] {
             let member = MemberRef { region: "paris".to_owned(), name: name.to_owned() };
@@ -150,7 +149,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn older_node_cannot_join_without_its_member_name_or_zone() {
+    fn join_names_a_member_only_if_it_has_its_own_name_or_a_zone() {
         assert_eq!(new_member("paris", Some("paris")).to_wire(), ("paris".to_owned(), None));
         assert_eq!(new_member("paris", Some("paris-2")).to_wire().0, "");
         let in_zone = NewMemberArgs { zone: availability_zone("a").ok(), ..new_member("paris", None) };

@@ -4,7 +4,6 @@ use clap::Args;
 use proto::admin::PauseRequest;
 
 use super::members::Scope;
-use crate::client::older_node::explain_older_node;
 use crate::output::{outln, units};
 use crate::{Client, Endpoints, Failure, WRITE};
 
@@ -20,7 +19,7 @@ pub(crate) struct Pause {
 pub(crate) async fn set_paused(Pause { scope, endpoints }: Pause, paused: bool) -> Result<(), Failure> {
     let (region, member) = scope.to_wire();
     let request = PauseRequest { region, member, paused };
-    let response = endpoints.call(WRITE, &request, Client::pause).await.map_err(explain_older_node)?;
+    let response = endpoints.call(WRITE, &request, Client::pause).await?;
     let revision = units::thousands(response.revision);
     if paused {
         outln!("replication to {scope} paused at revision {revision}; blobs that clients wait for are still fetched");

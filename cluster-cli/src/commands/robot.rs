@@ -18,7 +18,6 @@ use crate::value_parsers::{claim, duration_ms};
 use crate::{CommonArgs, Failure};
 
 pub(crate) const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
-pub(crate) const NO_OVERLAP: &str = "an overlap needs format level 16, which this cluster has not reached";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RobotCommand {
@@ -112,9 +111,6 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
     let RobotSecret { name, ttl, groups, issuer, claims, audience, common: CommonArgs { endpoints, output } } = options;
     let groups = ((is_new && !endpoints.is_registry()) || !groups.is_empty()).then_some(Groups { names: groups });
     let stored = if is_new { None } else { find_account(&endpoints, &name).await? };
-    if overlap_ms > 0 && stored.as_ref().is_some_and(|robot| robot.is_robot && !robot.supports_overlap) {
-        return Err(Failure::failed(NO_OVERLAP, "upgrade every node, or renew without --overlap"));
-    }
     if let Some(robot) = stored.as_ref().filter(|_| ttl.is_none() && !dry_run::is_requested()) {
         warn_if_ttl_extended(robot);
     }

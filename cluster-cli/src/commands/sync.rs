@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use health::cluster::member_name;
 use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRequest, SyncResponse};
 use tokio::time::Instant;
 
@@ -34,7 +33,7 @@ pub(crate) struct SyncNode {
     #[arg(long)]
     confirm_loss: bool,
     /// Start a background scrub, which reads and verifies every blob on the node
-    #[arg(long, alias = "read-again")]
+    #[arg(long)]
     scrub: bool,
     #[command(flatten)]
     output: Output,
@@ -42,8 +41,7 @@ pub(crate) struct SyncNode {
 
 pub(crate) async fn sync(SyncNode { node, confirm_loss, scrub, output }: SyncNode) -> Result<(), Failure> {
     let request = SyncRequest { confirm_loss, read_again: scrub };
-    let mut started = call_node(&node, request, Client::sync).await?;
-    started.member = member_name(&started.region, &started.member).to_owned();
+    let started = call_node(&node, request, Client::sync).await?;
     if !output.json {
         outln!("{}", describe_start(&started, confirm_loss));
     }
@@ -63,11 +61,8 @@ async fn wait_for_comparison(node: &str, number: u64) -> Result<ComparisonRespon
     let started = Instant::now();
     let progress = Progress::stderr();
     loop {
-        let mut comparison = call_node(node, ComparisonRequest {}, Client::comparison).await?;
+        let comparison = call_node(node, ComparisonRequest {}, Client::comparison).await?;
         if comparison.number > number {
-            for peer in &mut comparison.regions {
-                peer.member = member_name(&peer.region, &peer.member).to_owned();
-            }
             return Ok(comparison);
         }
         let (seconds, replicas) = (started.elapsed().as_secs(), units::thousands(comparison.held));

@@ -243,13 +243,8 @@ pub(crate) async fn issue_token(
         name: name.to_owned(),
         uses: uses.unwrap_or(0),
     };
-    let InviteResponse { authority: ca_key, peer_address, uses: granted, .. } =
+    let InviteResponse { authority: ca_key, peer_address, .. } =
         endpoints.call(WRITE, &request, Client::invite).await?;
-    if granted != request.uses {
-        // The node has registered an ordinary token. It cannot be used, because its secret is never printed.
-        let message = "the node runs an older release, which does not support --uses";
-        return Err(Failure::failed(message, "upgrade all nodes, or create one token for each node"));
-    }
     let address = non_empty(peer_address).unwrap_or_else(|| "ADDRESS".to_owned());
     Ok((Token { ca_key_id: parse_ca_key_id(&ca_key)?, ..token }, address))
 }

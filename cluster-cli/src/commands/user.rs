@@ -67,12 +67,12 @@ pub(crate) struct UserAdd {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UserGroups {
     /// User or robot name
-    pub(crate) name: String,
+    name: String,
     /// Complete list of groups. Omit to remove the account from all groups
     #[arg(value_name = "GROUP")]
-    pub(crate) groups: Vec<String>,
+    groups: Vec<String>,
     #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
+    endpoints: Endpoints,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -167,7 +167,7 @@ async fn set_disabled(UserName { name, endpoints }: UserName, is_disabled: bool)
     Ok(())
 }
 
-pub(crate) async fn set_groups(UserGroups { name, groups, endpoints }: UserGroups) -> Result<(), Failure> {
+async fn set_groups(UserGroups { name, groups, endpoints }: UserGroups) -> Result<(), Failure> {
     let group_list = if groups.is_empty() { "no group".to_owned() } else { groups.join(", ") };
     let request =
         SetPrincipalRequest { name: name.clone(), groups: Some(Groups { names: groups }), ..Default::default() };

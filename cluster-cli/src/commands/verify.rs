@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use health::cluster::member_name;
 use itertools::Itertools as _;
 use proto::admin::{Break, VerifyRequest, VerifyResponse};
 
@@ -70,8 +69,7 @@ pub(super) fn render(report: &VerifyResponse) -> String {
 }
 
 fn format_problem(problem: &Break) -> String {
-    let Break { repository, digest, region, member, what: message, tags } = problem;
-    let member = member_name(region, member);
+    let Break { repository, digest, member, what: message, tags, .. } = problem;
     let member = if member.is_empty() { String::new() } else { format!("{member}: ") };
     let images: Vec<String> = tags.iter().map(|tag| format!("{repository}:{tag}")).collect();
     let used_by = if images.is_empty() { String::new() } else { format!("; affects {}", images.join(", ")) };
@@ -121,10 +119,7 @@ pub(super) fn check_report(report: &VerifyResponse, repair: bool) -> Result<(), 
 
 pub(super) fn to_json(report: &VerifyResponse) -> Json {
     // A problem without a region affects all regions.
-    let problem_json = |problem: &Break| {
-        let member = member_name(&problem.region, &problem.member);
-        Json::of(problem).with("member", member).null_if_default(&["region", "member"])
-    };
+    let problem_json = |problem: &Break| Json::of(problem).null_if_default(&["region", "member"]);
     Json::of(report).omit(&["next"]).with("breaks", Vec::from_iter(report.breaks.iter().map(problem_json)))
 }
 
@@ -139,9 +134,7 @@ fn add_page(report: &mut VerifyResponse, page: VerifyResponse) -> Vec<Break> {
     report.copies += page.copies;
     report.broken += page.broken;
     report.unrepairable += page.unrepairable;
-    // An older node names only regions, which have one member each.
-    let members = if page.silent_members.is_empty() { &page.silent } else { &page.silent_members };
-    report.silent_members = report.silent_members.iter().chain(members).unique().cloned().collect();
+    report.silent_members = report.silent_members.iter().chain(&page.silent_members).unique().cloned().collect();
     report.silent = report.silent.iter().chain(&page.silent).unique().cloned().collect();
 
     let remaining = PROBLEMS_MAX.saturating_sub(report.breaks.len());
@@ -191,7 +184,8 @@ mod tests {
         let silent = vec!["paris".to_owned()];
         let silent_members = vec!["paris-3".to_owned()];
         add_page(&mut report, VerifyResponse { breaks: vec![problem], silent, silent_members, ..Default::default() });
-        add_page(&mut report, VerifyResponse { silent: vec!["oslo".to_owned()], ..Default::default() });
+        let silent = vec!["oslo".to_owned()];
+        add_page(&mut report, VerifyResponse { silent_members: silent.clone(), silent, ..Default::default() });
         let text = render(&report);
         assert!(text.starts_with("paris-2: ") && text.ends_with("not checked in paris-3 and oslo\n"), "{text}");
     }

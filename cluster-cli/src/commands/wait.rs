@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use domain::{MemberName, RegionName};
+use health::images::ImageState;
 use health::problems::{PUSHES_BLOCKED, availability_problems};
 use itertools::Itertools as _;
 use proto::admin::{ImageInRegion, ImageStatusResponse, ShowScanResponse};
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, MemberEntry, RegionState};
 use crate::commands::account;
-use crate::commands::image::{Image, arrived_bytes, image, image_replication, image_state, progress_line};
+use crate::commands::image::{Image, arrived_bytes, image, image_replication, progress_line};
 use crate::commands::listing::QUERY;
 use crate::commands::members::{Scope, find_member, find_region, unknown_region_error};
 use crate::output::{errln, outln, units};
@@ -216,7 +217,7 @@ async fn check_condition(
             let region = region.as_ref().map(|region| region.as_str());
             deadline.record_progress(awaited_regions(&status, region).map(arrived_bytes).sum(), Instant::now());
             let unmet = check_complete(&status, region)?;
-            if let (None, Some(reason)) = (&unmet, image_state(&status).reason()) {
+            if let (None, Some(reason)) = (&unmet, ImageState::from_code(&status.availability).reason()) {
                 return Ok(ControlFlow::Break(format!("only the stored parts of {image} are replicated: {reason}")));
             }
             unmet
@@ -250,7 +251,7 @@ fn check_complete(image: &ImageStatusResponse, region: Option<&str>) -> Result<O
         let unplaced = || Failure::usage("the image's placement contains no active region", hint);
         return Err(region.map_or_else(unplaced, unknown_region_error));
     }
-    let state = image_state(image);
+    let state = ImageState::from_code(&image.availability);
     if let Some(reason) = state.reason().filter(|_| state.is_broken()) {
         return Ok(Some(format!("the image cannot be pulled: {reason}")));
     }

@@ -4,7 +4,7 @@ pub(crate) mod args;
 
 use domain::event::{Format, Kind};
 use domain::text::escape;
-use health::cluster::{describe_member, member_name};
+use health::cluster::describe_member;
 use policy::webhooks::default_kinds;
 use proto::admin::change_webhook_request::Change;
 use proto::admin::{
@@ -128,10 +128,7 @@ async fn fetch_webhooks(endpoints: &Endpoints) -> Result<Vec<Webhook>, Failure> 
 }
 
 fn webhook_json(hook: &Webhook) -> Json {
-    Json::of(hook)
-        .omit(&["settings", "attempts", "namespace"])
-        .with("owner_member", member_name(&hook.owner, &hook.owner_member))
-        .flatten(&hook.settings.clone().unwrap_or_default())
+    Json::of(hook).omit(&["settings", "attempts", "namespace"]).flatten(&hook.settings.clone().unwrap_or_default())
 }
 
 async fn list(common: CommonArgs) -> Result<(), Failure> {

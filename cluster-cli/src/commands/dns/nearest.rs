@@ -10,7 +10,9 @@ mod target;
 mod tests;
 
 use domain::Coordinates;
-use proto::admin::{ClusterStatusRequest, ClusterStatusResponse, RegionState, RegionStatus, ShowDnsResponse};
+use proto::admin::{
+    ClusterStatusRequest, ClusterStatusResponse, RegionMember, RegionState, RegionStatus, ShowDnsResponse,
+};
 
 use self::args::{Provider, RoutingArgs};
 use self::plan::{Plan, Region};
@@ -55,7 +57,7 @@ fn regions(cluster: &ClusterStatusResponse, dns: &ShowDnsResponse) -> Vec<Region
             location: location.filter(|location| *location != Coordinates::default()),
             is_witness: row.witness,
             is_leaving: row.state() == RegionState::Leaving,
-            is_unreachable: nodes.filter_map(|node| node.status.as_ref()).count() < row.members.len().max(1),
+            is_unreachable: nodes.filter_map(|node| node.status.as_ref()).count() < row.members.len(),
         }
     };
     cluster.regions.iter().map(region).collect()
@@ -63,14 +65,9 @@ fn regions(cluster: &ClusterStatusResponse, dns: &ShowDnsResponse) -> Vec<Region
 
 /// The URL that each member reports, or else the one that it joined with.
 fn public_urls(cluster: &ClusterStatusResponse, region: &RegionStatus) -> Vec<String> {
-    let url = |member: Option<u32>, stored: &String| {
-        let nodes = cluster.members.iter().filter(|node| node.region == region.id);
-        let mut own = nodes.filter(|node| member.is_none_or(|id| id == node.member));
-        own.find_map(|node| node.status.as_ref()).map_or(stored, |status| &status.registry_url).clone()
+    let url = |member: &RegionMember| {
+        let mut own = cluster.members.iter().filter(|node| node.member == member.id);
+        own.find_map(|node| node.status.as_ref()).map_or(&member.registry_url, |status| &status.registry_url).clone()
     };
-    if region.members.is_empty() {
-        // An older node lists no members.
-        return vec![url(None, &region.registry_url)];
-    }
-    region.members.iter().map(|member| url(Some(member.id), &member.registry_url)).collect()
+    region.members.iter().map(url).collect()
 }

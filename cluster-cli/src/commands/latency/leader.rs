@@ -62,7 +62,7 @@ fn render(cluster: &Cluster) -> String {
         None => "none reachable".to_owned(),
     };
     let placement = match cluster.leader_placement.as_ref().map(|setting| (setting.mode.as_str(), &setting.region)) {
-        None => rpc::NEEDS_UPGRADE.to_owned(),
+        None => "unknown".to_owned(),
         Some((_, Some(region))) => format!("pinned to {region}"),
         Some(("auto", _)) => "auto, follows the region that makes most writes".to_owned(),
         Some((mode, _)) => mode.to_owned(),

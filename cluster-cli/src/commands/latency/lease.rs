@@ -112,12 +112,8 @@ fn render_table(cluster: &Cluster, colour: bool) -> String {
 
 /// The lines that `status` prints about leases. A single member needs none.
 pub(crate) fn summary_lines(cluster: &Cluster) -> Vec<String> {
-    if cluster.members().count() < 2 {
+    if cluster.members().count() < 2 || cluster.timing.is_none() {
         return Vec::new();
-    }
-    if cluster.timing.is_none() {
-        let is_upgrading = cluster.reachable_nodes().any(|node| node.timeouts.is_some());
-        return Vec::from_iter(is_upgrading.then(|| format!("read leases: {}", rpc::NEEDS_UPGRADE)));
     }
     let leases = || cluster.members().filter_map(|entry| Some((entry.name, lease_of(entry)?)));
     let holders = leases()

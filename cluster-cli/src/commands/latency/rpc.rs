@@ -5,12 +5,9 @@ use std::time::Duration;
 use proto::admin::SetConsensusRequest;
 use proto::admin::set_consensus_request::Change;
 
-use crate::client::older_node::explain_older_node;
 use crate::cluster::Cluster;
 use crate::output::{errln, units};
 use crate::{Client, CommonArgs, Failure, WRITE};
-
-pub(super) const NEEDS_UPGRADE: &str = "not available until all nodes are upgraded";
 
 /// Time for the other nodes to act on a change, before a note says that they have not.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -23,7 +20,7 @@ pub(super) async fn change(
     note: impl Fn(&Cluster) -> Option<String>,
 ) -> Result<(), Failure> {
     let request = SetConsensusRequest { change: Some(change) };
-    let response = endpoints.call(WRITE, &request, Client::set_consensus).await.map_err(explain_older_node)?;
+    let response = endpoints.call(WRITE, &request, Client::set_consensus).await?;
     output.print(&response, |_| format!("{done} as of revision {}\n", units::thousands(response.revision)))?;
     // The change has succeeded even if the status is unavailable.
     let endpoints = endpoints.quiet();

@@ -88,7 +88,7 @@ fn longest_round_trip_us(node: &Node) -> Option<u64> {
 fn render(cluster: &Cluster, colour: bool) -> String {
     let setting = cluster.timing.as_ref().map(|timing| (timing.mode.as_str(), timing.round_trip_ms));
     let headline = match setting {
-        None => format!("the cluster-wide setting is {}", rpc::NEEDS_UPGRADE),
+        None => "unknown".to_owned(),
         Some((_, None)) => "not set; run `cluster-cli timing auto` to follow measured round trips".to_owned(),
         Some((mode, Some(0))) => format!("{mode}, for round trips up to 125 ms"),
         Some((mode, Some(ms))) => format!("{mode}, for round trips up to {ms} ms"),

@@ -2,7 +2,6 @@
 
 use proto::admin::{LeaveRequest, LeaveResponse};
 
-use crate::client::older_node::explain_older_node;
 use crate::commands::members::Scope;
 use crate::output::Json;
 use crate::{Client, Endpoints, Failure, WRITE};
@@ -68,5 +67,5 @@ pub(crate) async fn preview_leave(
 }
 
 pub(crate) async fn send_leave(endpoints: &Endpoints, request: LeaveRequest) -> Result<LeaveResponse, Failure> {
-    endpoints.call(WRITE, &request, Client::leave).await.map_err(explain_older_node)
+    endpoints.call(WRITE, &request, Client::leave).await
 }

@@ -87,7 +87,7 @@ pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
 }
 
 async fn preview(prefix: String, CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
-    let preview = preview_retention(&endpoints, &prefix, None).await?;
+    let preview = preview_retention(&endpoints, &prefix).await?;
     output.print(&preview_json(&preview), |_| {
         render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n"
     })

@@ -18,7 +18,6 @@ use self::args::{Admission, PolicyCommand, PolicyRemove, PolicySet};
 use self::placement::{placement_report, render_scan, scan_json};
 use self::rpc::{acts_for_team, fetch_policies, group_teams, policies_json, set_policy, set_policy_in_turn};
 use crate::commands::policies::gc::describe_next_run;
-use crate::commands::policies::gc::retention::{preview_retention, render_preview};
 use crate::commands::policies::preview::{self, Review};
 use crate::output::{self, Cell, errln, out, outln, table, units};
 use crate::{CommonArgs, Endpoints, Failure};
@@ -88,7 +87,10 @@ async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyReques
     }
     review.present(common, &preview)?;
     if review.dry_run {
-        return if output.json { Ok(()) } else { print_surveys(endpoints, requests, preview).await };
+        if !output.json {
+            print_replicas(preview);
+        }
+        return Ok(());
     }
     for request in requests {
         let revision = match requests {
@@ -109,28 +111,13 @@ async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyReques
     Ok(())
 }
 
-/// Prints the replicas of each region. A node without previews is asked for the estimates that it has.
-async fn print_surveys(
-    endpoints: &Endpoints,
-    requests: &[SetPolicyRequest],
-    preview: PreviewChangeResponse,
-) -> Result<(), Failure> {
-    let print =
-        |prefix: &str, scan| out!("\n{}", render_scan(&describe_prefix(prefix), &scan, output::should_use_colour()));
+/// Prints the replicas of each region.
+fn print_replicas(preview: PreviewChangeResponse) {
     for effect in preview.effects {
-        effect.replicas.into_iter().for_each(|replicas| print(&effect.prefix, replicas));
-    }
-    for request in requests.iter().filter(|_| preview.revision == 0) {
-        let SetPolicyRequest { prefix, retention, placement, durability, .. } = request.clone();
-        if retention.is_some() {
-            out!("{}", render_preview(&preview_retention(endpoints, &prefix, retention).await?));
-        }
-        if placement.is_some() || durability.is_some() {
-            let survey = SurveyPolicyRequest { prefix, below: true, placement, durability, ..Default::default() };
-            print(&request.prefix, placement_report(endpoints, survey).await?);
+        if let Some(replicas) = effect.replicas {
+            out!("\n{}", render_scan(&describe_prefix(&effect.prefix), &replicas, output::should_use_colour()));
         }
     }
-    Ok(())
 }
 
 async fn explain(repository: RepositoryName, common: CommonArgs) -> Result<(), Failure> {
@@ -318,10 +305,8 @@ fn teams_table(list: &ShowPoliciesResponse, colour: bool) -> String {
 fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }: &TeamPolicy, colour: bool) -> String {
     let immutable = if immutable_tags.is_empty() { units::DASH.to_owned() } else { immutable_tags.join(" ") };
     let mut rows = vec![("immutable tags", immutable), ("trash", describe_trash(trash_ms.unwrap_or(0)))];
-    // An earlier release reports neither of these.
-    if let Some(retention) = retention {
-        rows.extend([("retention", describe_retention(retention)), ("scanning", describe_scanning(*scan))]);
-    }
+    rows.extend(retention.iter().map(|retention| ("retention", describe_retention(retention))));
+    rows.push(("scanning", describe_scanning(*scan)));
     let rows = rows.into_iter().map(|(setting, value)| vec![Cell::from(setting), Cell::from(value)]);
     table::section(&["IN EFFECT", ""], rows, colour)
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::Args;
 use itertools::Itertools as _;
 use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
-use tonic::Code;
 
 use crate::client::CallOptions;
 use crate::output::prompt::require_answer;
@@ -78,18 +77,9 @@ pub(crate) fn render(preview: &PreviewChangeResponse) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// The revision is 0 if the node runs an earlier release, which has no preview.
 pub(crate) async fn fetch(
     endpoints: &Endpoints,
     request: &PreviewChangeRequest,
 ) -> Result<PreviewChangeResponse, Failure> {
-    let send = async |client: &Client, request| match client.preview_change(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            let warning = "the node runs an earlier release and cannot preview everything that this change deletes";
-            let warnings = vec![warning.to_owned()];
-            Ok(PreviewChangeResponse { warnings, ..Default::default() })
-        }
-        response => response.map(crate::client::older_node::with_totals),
-    };
-    endpoints.call(PREVIEW, request, send).await
+    endpoints.call(PREVIEW, request, Client::preview_change).await
 }

@@ -2,7 +2,6 @@
 
 use std::io::{IsTerminal as _, stdin};
 
-use health::cluster::member_name;
 use proto::admin::{ConfirmRestoreRequest, UnconfirmedStore};
 
 use crate::output::prompt::require_answer;
@@ -26,7 +25,7 @@ pub(super) async fn run(endpoints: &Endpoints, output: Output, dry_run: bool, ye
     if response.stores.iter().all(|store| store.error.is_empty()) {
         return Ok(());
     }
-    let is_named = |store: &UnconfirmedStore| member_name(&store.region, &store.member) != store.region;
+    let is_named = |store: &UnconfirmedStore| store.member != store.region;
     let kind = if response.stores.iter().any(is_named) { "member" } else { "region" };
     let hint = "run `cluster-cli recover --confirm` again once they are up";
     Err(Failure::unavailable(format!("not every {kind} answered"), hint))
@@ -37,7 +36,7 @@ fn render(stores: &[UnconfirmedStore], is_preview: bool) -> String {
     let files = |count, noun, bytes| format!("{} ({})", units::count(count, noun), units::bytes(bytes));
     let mut lines = Vec::new();
     for store in stores {
-        let member = member_name(&store.region, &store.member);
+        let member = &store.member;
         if !store.error.is_empty() {
             lines.push(format!("{member}: not confirmed: {}", store.error));
         } else if store.unconfirmed {

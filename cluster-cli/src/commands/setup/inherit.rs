@@ -100,8 +100,6 @@ fn inherit(cluster: ProbeJoinResponse, args: &SetupArgs, region: &str) -> Result
     let has_own_certificate = args.settings.iter().any(|(key, _)| key == "http.certificate");
     let (problem, hint) = if !token_region.is_empty() && token_region != region {
         (format!("the token is for another region, {token_region}"), TOKEN_HINT)
-    } else if public_url.is_empty() {
-        ("that member's release does not share its settings".to_owned(), "upgrade it, or start this node yourself")
     } else if name.is_empty() {
         ("the cluster has no DNS name to inherit".to_owned(), "run `cluster-cli dns set`, or start this node yourself")
     } else if certificate_names.is_empty() && !has_own_certificate {

@@ -1,6 +1,7 @@
 //! Tests of the status page, and cluster fixtures shared with other modules.
 
-use health::cluster::NodeProblem;
+use health::cluster::{Availability, NodeProblem};
+use health::codes::ProblemCode;
 use health::fault_tolerance::FaultTolerance;
 use health::problems::{Problem, footer_lines, health_problems};
 use serde_json::json;
@@ -10,6 +11,10 @@ use super::{StatusOutput, check_health};
 use crate::cluster::tests::{cluster, cluster_with_siblings, stop};
 use crate::cluster::{Cluster, RegionState};
 use crate::failure::Exit;
+
+fn problem(message: &str) -> NodeProblem {
+    NodeProblem { code: "any".to_owned(), message: message.to_owned() }
+}
 
 fn problem_lines(cluster: &Cluster) -> Vec<String> {
     health_problems(cluster).into_iter().map(Problem::into_line).collect()
@@ -72,9 +77,9 @@ fn problems_are_reported_per_region() {
     tokyo.applied = 128_415;
     tokyo.state_hash_index = 128_415;
     tokyo.fetch_bytes_per_second = 96e6;
-    tokyo.impaired.push("no uploads: blob storage is full".to_owned());
+    tokyo.problems.push(problem("no uploads: blob storage is full"));
     tokyo.insecure = true;
-    tokyo.remarks.push("the registry's TLS certificate expires within 4 days".to_owned());
+    tokyo.warnings.push(problem("the registry's TLS certificate expires within 4 days"));
     let expected = "\
 cluster c-7f3a90 · revision 128,417 · 2 of 3 regions up · no writes: this node's metadata disk has failed or is full
   REGION    STATE        UP    REVISION  LAG          BACKLOG          RATE       DISK FREE
@@ -106,11 +111,9 @@ fn ready_region_without_voter_is_unhealthy() {
 #[test]
 fn blobs_without_replicas_are_reported_lost() {
     let mut cluster = cluster();
-    for (region, lost) in cluster.regions.iter_mut().zip([1, 3, 3]) {
-        (region.lost_blobs, region.lost_bytes, region.lost) = (lost, 2_000_000, vec!["sha256:ab".to_owned()]);
-    }
-    let lost = "3 blobs (2.00 MB) are lost (no active region has a replica): push them again, starting with sha256:ab";
-    assert_eq!(footer_lines(&cluster), [lost]);
+    let problems = vec![ProblemCode::BlobsLost.with("3 blobs are lost")];
+    cluster.availability = Some(Availability { problems, ..Availability::default() });
+    assert_eq!(footer_lines(&cluster), ["3 blobs are lost"]);
 }
 
 #[test]
@@ -119,7 +122,7 @@ fn write_outage_shows_the_reported_cause() {
     cluster.writes_ok = false;
     cluster.no_writes = Some("metadata has diverged and no majority agrees".to_owned());
     let paris = cluster.regions[0].nodes[0].status.as_mut().unwrap();
-    paris.impaired.push("no pushes: metadata has diverged".to_owned());
+    paris.problems.push(problem("no pushes: metadata has diverged"));
     let page = render_page(&cluster, false, false);
     assert!(page.contains("3 of 3 regions up · no writes: metadata has diverged"), "{page}");
     assert!(page.contains("  paris: no pushes: metadata has diverged\n"), "{page}");
@@ -172,7 +175,7 @@ fn check_fails_when_cluster_is_degraded() {
     assert_eq!(no_writes, "no writes: why");
     let full = problems_after(&|cluster| {
         let node = cluster.regions[2].nodes[0].status.as_mut().unwrap();
-        node.impaired.push("no uploads".to_owned());
+        node.problems.push(problem("no uploads"));
     });
     assert_eq!(full, "tokyo: no uploads");
 }
@@ -184,9 +187,8 @@ fn json_has_coded_problems_and_the_existing_fields() {
         (false, Some("why".into()), Some("no_quorum".into()));
     cluster.regions[1].nodes.clear();
     let tokyo = cluster.regions[2].nodes[0].status.as_mut().unwrap();
-    tokyo.impaired.push("full".into());
     tokyo.problems.push(NodeProblem { code: "disk_full".into(), message: "full".into() });
-    tokyo.remarks.push("no code".into());
+    tokyo.warnings.push(NodeProblem { code: "future".into(), message: "new".into() });
     let mut expected = json!(cluster);
     expected["pushes_ok"] = json!(false);
     expected["no_pushes"] = json!("pushes fail: writes are unavailable");
@@ -198,7 +200,7 @@ fn json_has_coded_problems_and_the_existing_fields() {
         { "code": "region_without_node", "region": "virginia", "member": null, "message": "the region has no node" },
         { "code": "disk_full", "region": "tokyo", "member": null, "message": "full" },
     ]);
-    expected["warnings"] = json!([{ "code": "unclassified", "region": "tokyo", "member": null, "message": "no code" }]);
+    expected["warnings"] = json!([{ "code": "future", "region": "tokyo", "member": null, "message": "new" }]);
     assert_eq!(json!(StatusOutput::new(&cluster)), expected);
 }
 

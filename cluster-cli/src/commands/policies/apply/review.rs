@@ -10,7 +10,6 @@ use super::plan::{self, Plan};
 use super::resource::ResourceId;
 use super::steps::{Phase, Step};
 use super::{Report, rpc};
-use crate::client::older_node;
 use crate::commands::policies::preview;
 use crate::{Endpoints, Exit, Failure, Progress};
 
@@ -103,8 +102,7 @@ impl<'a> Reviewer<'a> {
             }
             let request = CheckSettingRequest { setting: step.check.clone(), compare_only: false };
             let response = self.ask(&step.id, request).await?;
-            let found =
-                response.planned.map_or_else(|| older_node::with_codes(response.warnings), |change| change.warnings);
+            let found = response.planned.unwrap_or_default().warnings;
             let current = found.into_iter().filter(|warning| !step.obsolete_warnings.contains(&warning.code()));
             warnings.extend(current.map(|warning| (step.id.clone(), warning.text)));
         }

@@ -4,10 +4,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use policy::TeamSettings;
 use proto::admin::{
-    CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListForeignSettingsResponse,
-    ListGatesRequest, ListNamespacesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest,
-    ListSignersRequest, SetRoleRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest,
-    ShowWebhooksRequest, TeamPolicy,
+    CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListGatesRequest,
+    ListNamespacesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest, ListSignersRequest,
+    SetRoleRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest, ShowWebhooksRequest, TeamPolicy,
 };
 use tonic::Code;
 
@@ -17,7 +16,7 @@ use super::kinds::{
 };
 use super::resource::Section;
 use super::steps::Request;
-use crate::client::{CallOptions, failure_from_status};
+use crate::client::{CallOptions, failure_from_status, older_node};
 use crate::cluster::RegionState;
 use crate::commands::access::rpc::fetch_access;
 use crate::commands::listing::fetch_pages;
@@ -26,13 +25,6 @@ use crate::commands::remote::CONNECT;
 use crate::output::errln;
 use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
 
-/// The format level from which a cluster supports every request that `apply` sends, except for the kinds below.
-const FORMAT_LEVEL_MIN: u32 = 11;
-/// Below these levels, a cluster has no such resources, and its nodes may not know the requests that list them.
-const REMOTES_LEVEL: u32 = 13;
-const RATE_LIMITS_LEVEL: u32 = 14;
-const GATES_LEVEL: u32 = 14;
-const NAMESPACES_LEVEL: u32 = 16;
 /// A page of signers with the largest trusted roots still fits in one response.
 const PAGE_ITEMS: u32 = 200;
 /// A check can include a DNS lookup or a login at another registry. Listing upstreams waits for every node.
@@ -48,10 +40,6 @@ pub(crate) async fn read_cluster(
         return read_team(endpoints, teams.clone()).await;
     }
     let cluster = endpoints.cluster().await?;
-    if cluster.format_level < FORMAT_LEVEL_MIN {
-        let message = format!("the cluster is at format level {}, below {FORMAT_LEVEL_MIN}", cluster.format_level);
-        return Err(Failure::refused(message, "upgrade every node; see docs/operating/upgrades.md"));
-    }
     if let Some(reason) = cluster.no_writes {
         errln!("warning: the settings that this node reports may be out of date: {reason}");
     }
@@ -71,35 +59,31 @@ pub(crate) async fn read_cluster(
         settings.roles.insert(roles::SECTION.id(&assignment.grantee), assignment.role);
     }
     read_webhooks(endpoints, settings).await?;
-    if cluster.format_level >= NAMESPACES_LEVEL {
-        read_namespaces(endpoints, settings).await?;
+    read_namespaces(endpoints, settings).await?;
+    for rule in endpoints.call(READ, &ListRateLimitsRequest::default(), Client::list_rate_limits).await?.limits {
+        settings.limits.insert(limits::SECTION.id(&rule.subject), policy::rate_limits::from_message(&rule));
     }
-    if cluster.format_level >= RATE_LIMITS_LEVEL {
-        for rule in endpoints.call(READ, &ListRateLimitsRequest::default(), Client::list_rate_limits).await?.limits {
-            settings.limits.insert(limits::SECTION.id(&rule.subject), policy::rate_limits::from_message(&rule));
-        }
-    }
-    if cluster.format_level >= REMOTES_LEVEL && is_needed(&upstreams::SECTION) {
+    if is_needed(&upstreams::SECTION) {
         let request = ShowUpstreamsRequest::default();
         for status in endpoints.call(SLOW_READ, &request, Client::show_upstreams).await?.upstreams {
             settings.upstreams.insert(upstreams::SECTION.id(&status.name), upstreams::Upstream::stored(status));
         }
     }
-    if cluster.format_level >= REMOTES_LEVEL && is_needed(&mirrors::SECTION) {
+    if is_needed(&mirrors::SECTION) {
         for status in endpoints.call(SLOW_READ, &ShowMirrorsRequest::default(), Client::show_mirrors).await?.mirrors {
             settings.mirrors.insert(mirrors::SECTION.id(&status.name), mirrors::Mirror::stored(status));
         }
     }
-    if cluster.format_level >= GATES_LEVEL && (is_needed(&signers::SECTION) || is_needed(&gates::SECTION)) {
+    if is_needed(&signers::SECTION) || is_needed(&gates::SECTION) {
         read_signers(endpoints, settings).await?;
         read_gates(endpoints, settings).await?;
     }
-    if cluster.format_level >= GATES_LEVEL && is_needed(&scan_database::SECTION) {
+    if is_needed(&scan_database::SECTION) {
         let shown = endpoints.call(SLOW_READ, &ShowScanDatabaseRequest {}, Client::show_scan_database).await?;
         let stored = shown.database.and_then(|database| database.settings);
         settings.scan_database.extend(stored.map(|stored| (scan_database::SECTION.id(""), stored)));
     }
-    if cluster.format_level >= GATES_LEVEL && is_needed(&scan_exceptions::SECTION) {
+    if is_needed(&scan_exceptions::SECTION) {
         let request = |after, limit| ListScanExceptionsRequest { after, limit, ..Default::default() };
         let stored = fetch_pages(endpoints, None, request, Client::list_scan_exceptions).await?.items;
         let stored = stored.into_iter().map(scan_exceptions::stored);
@@ -136,16 +120,11 @@ async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result
 
 /// Call this after [`read_cluster`], so that it covers every change that the settings show.
 pub(crate) async fn read_owners(endpoints: &Endpoints, teams: &Names, settings: &mut Settings) -> Result<(), Failure> {
-    let list = async |client: &Client, request| match client.list_foreign_settings(request).await {
-        // The node runs an earlier release.
-        Err(status) if status.code() == Code::Unimplemented => Ok(ListForeignSettingsResponse::default()),
-        listed => listed,
-    };
     let request = |after, limit| ListForeignSettingsRequest { after, limit, teams: Vec::from_iter(teams.clone()) };
-    let listed = fetch_pages(endpoints, None, request, list).await?;
+    let listed = fetch_pages(endpoints, None, request, Client::list_foreign_settings).await?;
+    // The node has ignored `teams`.
     if settings.is_team != listed.acts_for_team {
-        let message = "this node runs an earlier release, in which only a namespace's admin can apply a team's file";
-        return Err(Failure::refused(message, "upgrade the node, or let an admin of the namespace apply the file"));
+        return Err(failure_from_status(&older_node::refusal()));
     }
     for ForeignSetting { kind, prefix, name } in listed.items {
         let id = KINDS.iter().find(|(section, _)| section.name == kind).map(|(section, _)| section.id(&name));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::admin::{ExpiringRepository, ExpiringTag, Retention, SurveyRetentionRequest, SurveyRetentionResponse};
+use proto::admin::{ExpiringRepository, ExpiringTag, SurveyRetentionRequest, SurveyRetentionResponse};
 
 use crate::client::CallOptions;
 use crate::output::{Json, units};
@@ -52,14 +52,9 @@ pub(crate) fn preview_json(preview: &SurveyRetentionResponse) -> Json {
     Json::of(preview).omit(&["next"]).with("repositories", repositories)
 }
 
-/// Previews what retention would delete under a prefix. If given, `retention` overrides the current rules.
-pub(crate) async fn preview_retention(
-    endpoints: &Endpoints,
-    prefix: &str,
-    retention: Option<Retention>,
-) -> Result<SurveyRetentionResponse, Failure> {
-    let mut request =
-        SurveyRetentionRequest { prefix: prefix.to_owned(), below: true, retention, after: String::new() };
+/// Previews what retention would delete under a prefix.
+pub(crate) async fn preview_retention(endpoints: &Endpoints, prefix: &str) -> Result<SurveyRetentionResponse, Failure> {
+    let mut request = SurveyRetentionRequest { prefix: prefix.to_owned(), below: true, ..Default::default() };
     let mut preview = SurveyRetentionResponse::default();
     let progress = Progress::stderr();
     loop {

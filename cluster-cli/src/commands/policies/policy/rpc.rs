@@ -6,8 +6,7 @@ use std::time::Duration;
 use domain::RepositoryName;
 use policy::Setting;
 use proto::admin::{
-    ListForeignSettingsRequest, ListTrashRequest, PreviewChangeRequest, SetPolicyRequest, ShowMirrorsRequest,
-    ShowPoliciesRequest, ShowPoliciesResponse, ShowScanDatabaseRequest, TeamPolicy,
+    ListForeignSettingsRequest, SetPolicyRequest, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy,
 };
 use tokio::time::Instant;
 
@@ -33,41 +32,13 @@ pub(crate) fn group_teams(list: &ShowPoliciesResponse) -> BTreeMap<&String, Vec<
 
 /// Applies a partial policy update and returns the revision.
 pub(crate) async fn set_policy(endpoints: &Endpoints, request: &SetPolicyRequest) -> Result<u64, Failure> {
-    let send = async |client: &Client, request: SetPolicyRequest| {
-        if request.team {
-            probe_team(client).await?;
-        }
-        if endpoints.is_registry() {
-            return client.set_policy(request).await;
-        }
-        if request.trash_ms.is_some() || !request.inherit.is_empty() {
-            // An older node would ignore these fields and report success, but it rejects this call.
-            client.list_trash(ListTrashRequest { limit: 1, ..Default::default() }).await?;
-        }
-        if request.schema1.is_some() {
-            client.show_mirrors(ShowMirrorsRequest::default()).await?;
-        }
-        if request.strict_residency == Some(true) {
-            client.preview_change(PreviewChangeRequest::default()).await?;
-        }
-        if request.scan == Some(true) {
-            client.show_scan_database(ShowScanDatabaseRequest {}).await?;
-        }
-        client.set_policy(request).await
-    };
-    Ok(endpoints.call(WRITE, request, send).await?.revision)
+    Ok(endpoints.call(WRITE, request, Client::set_policy).await?.revision)
 }
 
-/// True for a namespace's admin without the role `operate`. Fails on an older node, which would ignore `team` in a
-/// request and change the operators' settings.
-pub(crate) async fn probe_team(client: &Client) -> Result<bool, tonic::Status> {
-    let request = ListForeignSettingsRequest { limit: 1, ..Default::default() };
-    Ok(client.list_foreign_settings(request).await?.acts_for_team)
-}
-
+/// True for a namespace's admin without the role `operate`.
 pub(crate) async fn acts_for_team(endpoints: &Endpoints) -> Result<bool, Failure> {
-    let probe = async |client: &Client, ()| probe_team(client).await;
-    Ok(endpoints.is_registry() && endpoints.call(READ, &(), probe).await?)
+    let request = ListForeignSettingsRequest { limit: 1, ..Default::default() };
+    Ok(endpoints.is_registry() && endpoints.call(READ, &request, Client::list_foreign_settings).await?.acts_for_team)
 }
 
 /// The lines of `policy show --json`.

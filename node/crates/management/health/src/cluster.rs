@@ -49,22 +49,21 @@ pub struct Cluster {
     pub writes_ok: bool,
     /// Why writes are unavailable, or `None` if they are available.
     pub no_writes: Option<String>,
-    /// The code of `no_writes`. Older nodes do not send it.
+    /// The code of `no_writes`.
     #[serde(skip)]
     pub no_writes_code: Option<String>,
     pub leader: Option<u64>,
-    /// The number of Raft voters, including removed nodes that still vote. Older nodes send 0.
+    /// The number of Raft voters, including removed nodes that still vote.
     #[serde(skip)]
     pub voters: u32,
     pub format_level: u32,
-    /// Both settings are `None` until all nodes support them.
     pub timing: Option<TimingSetting>,
     pub leader_placement: Option<LeaderPlacement>,
     pub regions: Vec<Region>,
     /// Upstreams, unfinished imports, mirrors and running exports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remotes: Vec<proto::admin::RemoteOverview>,
-    /// What cannot be pulled or pushed. Older nodes do not send it.
+    /// What cannot be pulled or pushed.
     pub availability: Option<Availability>,
 }
 
@@ -208,7 +207,7 @@ pub struct Node {
     pub zone: Option<String>,
     pub cluster: String,
     pub version: String,
-    /// The program's source commit, and the highest format level that it supports. Older nodes send neither.
+    /// The program's source commit, and the highest format level that it supports.
     pub commit: Option<String>,
     pub format_level_max: Option<u32>,
     pub process_id: u64,
@@ -218,7 +217,6 @@ pub struct Node {
     pub insecure: bool,
     pub keys_in_clear: bool,
     pub profile: String,
-    /// Older nodes do not send them.
     pub timeouts: Option<Timeouts>,
     pub leader: Option<u64>,
     pub is_leader: bool,
@@ -260,7 +258,7 @@ pub struct Node {
     pub impaired: Vec<String>,
     pub links: Vec<PeerLink>,
     pub remarks: Vec<String>,
-    /// The entries of `impaired` and `remarks`, with their codes. Older nodes send only the texts.
+    /// The entries of `impaired` and `remarks`, with their codes.
     pub problems: Vec<NodeProblem>,
     pub warnings: Vec<NodeProblem>,
     /// Null if the node takes no scheduled backups.
@@ -368,7 +366,7 @@ impl Cluster {
     }
 }
 
-/// The name of a member in a response. An older node sends none, because its member has the region's name.
+/// A member without a name of its own has the name of its region.
 pub fn member_name<'a>(region: &'a str, member: &'a str) -> &'a str {
     if member.is_empty() { region } else { member }
 }

@@ -5,7 +5,7 @@
 
 use proto::admin::Problem;
 
-/// Where the reference lists a code. Nodes report the codes of all sections but the last.
+/// Where the reference lists a code. Nodes report the codes of the first four sections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
     NotReady,
@@ -14,6 +14,8 @@ pub enum Section {
     Warning,
     /// Found by examining the status of the whole cluster.
     Cluster,
+    /// Never reported.
+    Unlisted,
 }
 
 pub struct Definition {
@@ -101,6 +103,9 @@ problem_codes! {
         NoStateMajority = "no_state_majority": "The regions' states differ, and none has a majority.",
             "Metadata has diverged" =>
                 "Compare the hashes in `cluster-cli status --verbose`, and replace the node that differs.";
+        UpgradeIncomplete = "upgrade_incomplete":
+            "A node runs a release that is too old, or holds the format level down.",
+            "The upgrade is incomplete" => "Start the named members with this release, or remove those that are lost.";
         StateCorrupt = "state_corrupt": "The state file is corrupt and has not been replaced yet.",
             "Metadata is corrupt" => "Check the metadata disk. With a single region, restore a backup.";
         RaftStopped = "raft_stopped": "A write to the Raft log or state failed. The node must restart.",
@@ -299,7 +304,9 @@ problem_codes! {
                 "Add a third region. A witness is enough, and stores blobs only while a region is down.";
         CheckingImages = "checking_images": "Warning: the search for images that cannot be pulled has not finished",
             "Checking images" => "No action is needed. Images may be added to the problems until it ends.";
-        Unclassified = "unclassified": "A problem or warning from an older node, which sends no codes",
+    }
+    Unlisted {
+        Unclassified = "unclassified": "Stands for a code of a later release.",
             "Needs attention" => "Run `cluster-cli doctor`, and read the node's log.";
     }
 }

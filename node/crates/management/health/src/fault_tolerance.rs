@@ -10,9 +10,6 @@ use serde::Serialize;
 use crate::cluster::{Cluster, Member, Region, RegionState};
 use crate::units::series;
 
-/// The format level from which a witness can hold blobs for a region that is down.
-const STAND_IN_LEVEL: u32 = 19;
-
 /// Which further failures would stop writes. Without a quorum, the lists are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct FaultTolerance {
@@ -57,7 +54,7 @@ pub fn has_quorum_without(cluster: &Cluster, is_lost: impl Fn(&Region, &Member) 
 pub fn durability_note(cluster: &Cluster) -> Option<String> {
     let ready = cluster.regions.iter().filter(|region| region.state == RegionState::Ready);
     let (one, other) = ready.clone().filter(|region| !region.witness).map(|region| &region.name).collect_tuple()?;
-    Some(match ready.clone().find(|region| region.witness).filter(|_| cluster.format_level >= STAND_IN_LEVEL) {
+    Some(match ready.clone().find(|region| region.witness) {
         Some(Region { name, .. }) => format!(
             "pushes survive the loss of {one} or {other}, because {name} then stores new layers; that does not apply to \
              the durability `all` or to strict residency"
@@ -211,14 +208,12 @@ mod tests {
     }
 
     #[test]
-    fn witness_keeps_pushes_durable_once_the_cluster_is_upgraded() {
+    fn witness_keeps_pushes_durable() {
         let mut with_witness = response("p: p1* p2* p3; t: t1* t2* t3; w: w*");
         assert_eq!(durability_note(&received(with_witness.clone())), None);
         with_witness.regions[2].witness = true;
-        with_witness.format_level = STAND_IN_LEVEL - 1;
-        assert!(durability_note(&received(with_witness.clone())).unwrap().ends_with("p and t also need both"));
-        with_witness.format_level = STAND_IN_LEVEL;
         assert!(durability_note(&received(with_witness)).unwrap().starts_with("pushes survive the loss of p or t"));
+        assert!(durability_note(&received(response("p: p*; t: t*"))).unwrap().ends_with("p and t also need both"));
         assert_eq!(durability_note(&received(response("p: p1* p2* p3*"))), None);
     }
 }

@@ -22,7 +22,6 @@ pub enum ImageState {
 }
 
 impl ImageState {
-    /// An older node sends no code.
     pub fn from_code(code: &str) -> ImageState {
         match code {
             "" | "available" => ImageState::Available,

@@ -45,7 +45,6 @@ pub enum LeaseState {
     Excluded,
     Ineligible,
     Disabled,
-    Unsupported,
     Unreachable,
     Suspended,
     Lagging,
@@ -87,7 +86,6 @@ impl ReadLease {
             own: entry.and_then(|entry| entry.status.as_ref()).filter(|own| Some(own.node) == node),
             record,
             has_leader: leader.is_some(),
-            is_supported: cluster.consensus.is_some(),
         };
         let (state, reason) = reports.assess();
         ReadLease {
@@ -112,7 +110,6 @@ struct Reports<'a> {
     /// The leader's record of the member's node.
     record: Option<&'a FollowerLease>,
     has_leader: bool,
-    is_supported: bool,
 }
 
 impl Reports<'_> {
@@ -128,7 +125,6 @@ impl Reports<'_> {
         let (state, reason) = match mode {
             _ if is_held && is_leader => return (LeaseState::Leader, None),
             "off" => (LeaseState::Disabled, "its node has reads.lease = \"off\""),
-            _ if !self.is_supported => (LeaseState::Unsupported, "read leases start once all nodes are upgraded"),
             _ if is_leader => (LeaseState::Pending, "it leads, but a majority has not confirmed that recently"),
             _ if self.member.lease_excluded => (LeaseState::Excluded, "an operator excluded it"),
             _ if is_held => return (LeaseState::Held, None),

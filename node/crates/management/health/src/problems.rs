@@ -43,13 +43,17 @@ impl Problem {
     }
 
     fn in_member(code: Code, entry: MemberEntry<'_>, message: impl Into<String>) -> Self {
-        let member = entry.region.has_named_members().then(|| entry.name.to_owned());
-        Problem { member, ..Problem::in_region(code, &entry.region.name, message) }
+        Problem::new(code, message).at(entry)
     }
 
-    /// Prefers the code that a node sent, if any.
-    fn with_code(self, code: Option<&String>) -> Self {
-        Problem { code: code.cloned().unwrap_or(self.code), ..self }
+    /// A problem as a node reported it, for the whole cluster.
+    fn reported(NodeProblem { code, message }: &NodeProblem) -> Self {
+        Problem { code: code.clone(), region: None, member: None, message: message.clone() }
+    }
+
+    fn at(self, entry: MemberEntry<'_>) -> Self {
+        let member = entry.region.has_named_members().then(|| entry.name.to_owned());
+        Problem { region: Some(entry.region.name.clone()), member, ..self }
     }
 
     pub fn into_line(self) -> String {
@@ -57,17 +61,11 @@ impl Problem {
     }
 }
 
-/// Pairs the messages of a node with their codes.
-fn reported(entry: MemberEntry<'_>, messages: &[String], coded: &[NodeProblem]) -> Vec<Problem> {
-    let pair = |(index, message): (usize, &String)| {
-        let code = coded.get(index).map(|found| &found.code);
-        if code.is_some_and(|code| CLUSTER_WIDE.contains(&Code::from_name(code))) {
-            Problem::new(Code::Unclassified, message).with_code(code)
-        } else {
-            Problem::in_member(Code::Unclassified, entry, message).with_code(code)
-        }
+fn reported_by(entry: MemberEntry<'_>, found: &[NodeProblem]) -> Vec<Problem> {
+    let locate = |problem: Problem| {
+        if CLUSTER_WIDE.contains(&Code::from_name(&problem.code)) { problem } else { problem.at(entry) }
     };
-    messages.iter().enumerate().map(pair).collect()
+    found.iter().map(Problem::reported).map(locate).collect()
 }
 
 /// Warns about blobs that exist in only one region while replication is lagging.
@@ -98,7 +96,7 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
             let message = format!("no quorum contact for at least {duration}; {permissions}");
             warnings.push(Problem::in_member(Code::QuorumContactLost, entry, message));
         }
-        warnings.extend(reported(entry, &node.remarks, &node.warnings));
+        warnings.extend(reported_by(entry, &node.warnings));
     }
     warnings.extend(shared_bucket_warnings(cluster).map(|message| Problem::new(Code::SharedBucket, message)));
     warnings.extend(mixed_profiles_warning(cluster).map(|message| Problem::new(Code::MixedRaftProfiles, message)));
@@ -147,8 +145,8 @@ fn shared_bucket_warnings(cluster: &Cluster) -> impl Iterator<Item = String> {
 /// The problems that make `status --check` fail.
 pub fn health_problems(cluster: &Cluster) -> Vec<Problem> {
     let writes = (!cluster.writes_ok).then(|| {
-        Problem::new(Code::WritesUnavailable, format!("no writes: {}", no_writes_reason(cluster)))
-            .with_code(cluster.no_writes_code.as_ref())
+        let problem = Problem::new(Code::WritesUnavailable, format!("no writes: {}", no_writes_reason(cluster)));
+        Problem { code: cluster.no_writes_code.clone().unwrap_or(problem.code), ..problem }
     });
     writes.into_iter().chain(region_problems(cluster)).collect()
 }
@@ -281,28 +279,15 @@ fn member_problems(cluster: &Cluster, entry: MemberEntry<'_>) -> Vec<Problem> {
     } else if *awaits_vote && *state == RegionState::Ready && entry.region.has_voter() {
         problems.push(Problem::in_member(Code::MemberWithoutVote, entry, NOT_A_VOTER));
     }
-    problems.extend(status.iter().flat_map(|node| reported(entry, &node.impaired, &node.problems)));
+    problems.extend(status.iter().flat_map(|node| reported_by(entry, &node.problems)));
     problems
 }
 
 /// The images that cannot be pulled, and the prefixes that cannot take pushes.
 pub fn availability_problems(cluster: &Cluster) -> Vec<Problem> {
-    let Some(status) = &cluster.availability else {
-        return Vec::from_iter(lost_blobs_warning(cluster).map(|message| Problem::new(Code::BlobsLost, message)));
-    };
+    let all = cluster.availability.iter().flat_map(|status| &status.problems);
     // Without writes no prefix takes pushes, and no policy can be changed.
-    let relevant = status.problems.iter().filter(|problem| cluster.writes_ok || problem.code != PUSHES_BLOCKED);
-    relevant.map(|found| Problem::new(Code::Unclassified, &found.message).with_code(Some(&found.code))).collect()
-}
-
-/// An older node counts lost blobs only by each region's backlog, so the highest count is the most complete.
-fn lost_blobs_warning(cluster: &Cluster) -> Option<String> {
-    let region =
-        cluster.regions.iter().max_by_key(|region| region.lost_blobs).filter(|region| region.lost_blobs > 0)?;
-    let (count, bytes) = (units::count(region.lost_blobs, "blob"), units::bytes(region.lost_bytes));
-    let (are, them) = if region.lost_blobs == 1 { ("is", "it") } else { ("are", "them") };
-    let first = region.lost.first().map_or(String::new(), |first| format!(", starting with {first}"));
-    Some(format!("{count} ({bytes}) {are} lost (no active region has a replica): push {them} again{first}"))
+    all.filter(|problem| cluster.writes_ok || problem.code != PUSHES_BLOCKED).map(Problem::reported).collect()
 }
 
 /// Reports two nodes with different state hashes at the same log index, which must never happen.
@@ -364,7 +349,7 @@ mod tests {
         let found = lines(|response| {
             let status = node_of(response, "paris-3").status.as_mut().unwrap();
             status.state_hash = vec![1].into();
-            status.remarks.push("the certificate expires soon".to_owned());
+            status.warnings.push(NodeProblem { code: "any".into(), message: "the certificate expires soon".into() });
         });
         let divergence = "the metadata of paris-1 and paris-3 has diverged at revision 0";
         assert_eq!(found, [divergence, "paris-3: the certificate expires soon"]);

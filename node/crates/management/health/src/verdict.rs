@@ -142,25 +142,18 @@ pub fn enumerate<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{ClusterStatusResponse, MemberStatus, NodeStatusResponse, Problem, RegionStatus};
+    use proto::admin::{AvailabilityStatus, Problem};
 
     use super::*;
+    use crate::codes::ProblemCode;
     use crate::fixtures::{node_of, received, response, stop};
-    use crate::wire::cluster_from_wire;
 
     /// Three regions, of which tokyo reports these problems.
     fn cluster(codes: &[&str]) -> Cluster {
-        let mut response = ClusterStatusResponse { writes_ok: true, ..Default::default() };
-        for (id, name) in (1..).zip(["paris", "virginia", "tokyo"]) {
-            let mut status = NodeStatusResponse::default();
-            for code in codes.iter().filter(|_| name == "tokyo") {
-                status.impaired.push(String::new());
-                status.problems.push(Problem { code: (*code).to_owned(), message: String::new() });
-            }
-            response.regions.push(RegionStatus { id, name: name.to_owned(), ..Default::default() });
-            response.members.push(MemberStatus { region: id, status: Some(status), ..Default::default() });
-        }
-        cluster_from_wire(response)
+        let mut response = response("paris: paris*; virginia: virginia*; tokyo: tokyo*");
+        let problems = codes.iter().map(|code| Problem { code: (*code).to_owned(), message: String::new() });
+        node_of(&mut response, "tokyo").status.as_mut().unwrap().problems = problems.collect();
+        received(response)
     }
 
     #[test]
@@ -181,7 +174,8 @@ mod tests {
     #[test]
     fn lost_blobs_degrade_a_cluster_whose_regions_are_all_up() {
         let mut cluster = cluster(&[]);
-        cluster.regions[0].lost_blobs = 1;
+        let problems = vec![ProblemCode::BlobsLost.with("1 blob is lost")];
+        cluster.availability = Some(AvailabilityStatus { problems, ..Default::default() });
         let expected = "The cluster has quorum, but some of its data needs repair.";
         assert_eq!(assess(&cluster), (Verdict::Degraded, expected.into()));
     }
@@ -201,7 +195,7 @@ mod tests {
         let mut response = response("paris: paris-1* paris-2* paris-3*");
         response.regions[0].members[1].cordoned = true;
         assert_eq!(assess(&received(response.clone())).1, "The only region is up; member paris-2 is cordoned.");
-        node_of(&mut response, "paris-3").status.as_mut().unwrap().impaired.push("full".to_owned());
+        node_of(&mut response, "paris-3").status.as_mut().unwrap().problems.push(Problem::default());
         assert_eq!(assess(&received(response)).1, "The cluster has quorum, but member paris-3 is degraded.");
     }
 }

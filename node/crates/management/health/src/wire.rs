@@ -8,7 +8,6 @@ use proto::admin::{
 
 use crate::cluster::{
     BackupSchedule, Cluster, LeaderPlacement, Member, Node, Phase, Region, RegionState, Timeouts, TimingSetting,
-    member_name,
 };
 use crate::leases::ReadLease;
 
@@ -21,8 +20,7 @@ pub fn non_empty(value: String) -> Option<String> {
     (!value.is_empty()).then_some(value)
 }
 
-pub fn cluster_from_wire(mut response: ClusterStatusResponse) -> Cluster {
-    add_implicit_members(&mut response);
+pub fn cluster_from_wire(response: ClusterStatusResponse) -> Cluster {
     let regions = response.regions.iter().map(|region| region_from_wire(&response, region)).collect_vec();
     let name = |id| response.regions.iter().find(|region| region.id == id).map(|region| region.name.clone());
     let settings = response.consensus.map(|settings| {
@@ -46,32 +44,6 @@ pub fn cluster_from_wire(mut response: ClusterStatusResponse) -> Cluster {
         regions,
         remotes: response.remotes,
         availability: response.availability,
-    }
-}
-
-/// An older node lists no members, because each region has one, with the region's id and name.
-fn add_implicit_members(response: &mut ClusterStatusResponse) {
-    for region in response.regions.iter_mut().filter(|region| region.members.is_empty()) {
-        let member = RegionMember {
-            id: region.id,
-            name: region.name.clone(),
-            state: region.state,
-            cordoned: region.cordoned,
-            paused: region.paused,
-            lease_excluded: response.consensus.iter().any(|settings| settings.lease_excluded.contains(&region.id)),
-            registry_url: region.registry_url.clone(),
-            backlog_blobs: region.backlog_blobs,
-            backlog_bytes: region.backlog_bytes,
-            lag_ms: region.lag_ms,
-            backfill_blobs_total: region.backfill_blobs_total,
-            backfill_bytes_total: region.backfill_bytes_total,
-            leaving_permille: region.leaving_permille,
-            ..RegionMember::default()
-        };
-        region.members.push(member);
-        for node in response.members.iter_mut().filter(|node| node.region == region.id) {
-            node.member = region.id;
-        }
     }
 }
 
@@ -170,7 +142,6 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         problems, warnings, next_retention_ms: _, commit, format_level_max, wall_ms: _, leases, timing, member, zone,
         service: _, clock_offset_ms, unreachable_nodes, broken_links, dns_name, dns_exclusions, name_report,
     } = response;
-    let member = member_name(&region, &member).to_owned();
     let timeouts = timing.zip(leases).map(|(timing, leases)| Timeouts {
         heartbeat_ms: timing.heartbeat_ms,
         election_timeout_ms: timing.election_timeout_ms,
@@ -197,20 +168,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::fixtures::{received, response};
-
-    #[test]
-    fn region_of_an_older_node_has_one_member_with_its_name() {
-        let region = RegionStatus { id: 2, name: "oslo".into(), cordoned: true, lag_ms: 9, ..Default::default() };
-        let status = Some(NodeStatusResponse { node: 5, region: "oslo".into(), ..Default::default() });
-        let members = vec![MemberStatus { node: 5, region: 2, status, ..Default::default() }];
-        let cluster = cluster_from_wire(ClusterStatusResponse { regions: vec![region], members, ..Default::default() });
-        let member = cluster.member_of(5).unwrap();
-        assert_eq!((member.name.as_str(), member.cordoned, member.lag_ms), ("oslo", true, 9));
-        assert_eq!(member.status.as_ref().unwrap().member, "oslo");
-        assert!(!cluster.has_named_members());
-    }
 
     #[test]
     fn member_without_a_node_counts_as_down() {

@@ -59,9 +59,6 @@ fn interim_settings(
     if !wanted.own.contains_key(prefix) && !interim.differs(&new, &Setting::ALL) {
         return None;
     }
-    if current.stores_copies {
-        interim.fill(Setting::COPIED, &goal);
-    }
     Some(interim)
 }
 

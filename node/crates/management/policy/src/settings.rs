@@ -43,7 +43,7 @@ impl Setting {
         Setting::Scan,
         Setting::GcGrace,
     ];
-    /// Below format level 14, every policy stores its own copy of these. A cache does not inherit them.
+    /// A policy from before format level 14 has its own copy of these. A cache does not inherit them.
     pub const COPIED: [Setting; 3] = [Setting::Durability, Setting::Sparse, Setting::ImmutableTags];
     /// Together, these decide which images are deleted, and whether that can be undone.
     pub const DELETION: [Setting; 3] = [Setting::Retention, Setting::ImmutableTags, Setting::Trash];

@@ -81,17 +81,14 @@ pub struct Policies {
     pub own: BTreeMap<String, PolicySettings>,
     /// The prefixes of pull-through caches.
     pub caches: BTreeSet<String>,
-    /// The cluster is below format level 14. See [`Setting::COPIED`].
-    pub stores_copies: bool,
 }
 
 impl Policies {
-    /// Reads a listing of all policies, also from a node of an earlier release.
+    /// Reads a listing of all policies.
     pub fn from_listing(listing: &ShowPoliciesResponse) -> Policies {
         Policies {
             own: listing.policies.iter().map(|policy| (policy.prefix.clone(), own_settings(policy.clone()))).collect(),
             caches: listing.caches.iter().cloned().collect(),
-            stores_copies: !listing.inherits_all,
         }
     }
 
@@ -113,8 +110,7 @@ impl Policies {
     }
 
     fn stops_at_cache(&self, prefix: &str, setting: Setting) -> bool {
-        let is_for_pushes =
-            Setting::COPIED.contains(&setting) || (setting == Setting::Retention && !self.stores_copies);
+        let is_for_pushes = Setting::COPIED.contains(&setting) || setting == Setting::Retention;
         is_for_pushes && self.caches.contains(prefix)
     }
 
@@ -151,9 +147,9 @@ impl Policies {
         self.resolved(name).into()
     }
 
-    /// These policies as a cluster below format level 14 would store them.
+    /// These policies with their own copies of [`Setting::COPIED`], like those stored before format level 14.
     pub fn with_copies(&self) -> Policies {
-        let mut copied = Policies { stores_copies: true, ..self.clone() };
+        let mut copied = self.clone();
         for (prefix, own) in &mut copied.own {
             own.fill(Setting::COPIED, &self.inherited(prefix));
         }
@@ -177,7 +173,7 @@ impl Policies {
     }
 
     fn insert(&mut self, prefix: &str, mut settings: PolicySettings) {
-        if self.stores_copies || prefix.is_empty() {
+        if prefix.is_empty() {
             settings.fill(Setting::COPIED, &self.inherited(prefix));
         }
         settings.quota = settings.quota.filter(|quota| *quota != QuotaLimits::default());

@@ -122,10 +122,10 @@ impl Kind for PolicyKind {
     }
 
     fn without_implied(&self, id: &ResourceId, cluster: &Settings, mut fields: Fields) -> Fields {
-        if cluster.policies.stores_copies || id.name.is_empty() {
+        if id.name.is_empty() {
             let mut implied = PolicySettings::default();
             implied.fill(Setting::COPIED, &cluster.policies.inherited(&id.name));
-            implied.durability = implied.durability.filter(|_| !id.name.is_empty());
+            implied.durability = None;
             let inherited = to_fields(&implied);
             fields.retain(|field| !inherited.contains(field));
         }

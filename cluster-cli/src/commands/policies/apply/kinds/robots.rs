@@ -14,7 +14,7 @@ use crate::commands::policies::apply::values::{self, word};
 use crate::commands::policies::apply::{
     Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
 };
-use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, NO_OVERLAP, stored_federation};
+use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, stored_federation};
 use crate::value_parsers::duration_ms;
 
 const KEYS: &[&str] = &["name", "ttl", "overlap", "secret_env", "secret_file", "issuer", "audience", "claims"];
@@ -42,14 +42,13 @@ pub(crate) struct Robot {
     has_new_credential: bool,
     /// How long a secret that the run replaces keeps working.
     overlap_ms: u64,
-    supports_overlap: bool,
 }
 
 impl Robot {
     pub(crate) fn stored(account: Principal) -> Robot {
-        let Principal { left_ms, supports_overlap, .. } = account;
+        let left_ms = account.left_ms.unwrap_or(NEVER_MS);
         let identity = stored_federation(account);
-        Robot { identity, left_ms: left_ms.unwrap_or(NEVER_MS), supports_overlap, ..Robot::default() }
+        Robot { identity, left_ms, ..Robot::default() }
     }
 
     /// A lifetime starts with a new robot or a new secret. Otherwise it only gets shorter, or ends up unlimited.
@@ -133,10 +132,7 @@ impl Kind for RobotKind {
     }
 
     fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
-        for (id, old, new) in transition.writes(|all| &all.robots) {
-            if new.overlap_ms > 0 && old.is_some_and(|old| !old.supports_overlap) {
-                objections.push(Objection::new(id, "overlap", NO_OVERLAP));
-            }
+        for (id, _, new) in transition.writes(|all| &all.robots) {
             if transition.current().users.contains(&id.name) {
                 objections.push(Objection::new(id, "name", "a user has this name; choose another one"));
             }

@@ -235,7 +235,6 @@ fn add_signers_and_database(settings: &mut Settings) {
 #[derive(Debug)]
 struct Stored {
     policies: BTreeMap<String, PolicySettings>,
-    stores_copies: bool,
     robot: Principal,
     members: Vec<String>,
     grants: Vec<(String, String, Permissions)>,
@@ -250,7 +249,6 @@ struct Stored {
 prop_compose! {
     fn stored()(
         policies in btree_map(one_of(&PREFIXES[1..]), policy_settings(), 0..3),
-        stores_copies in any::<bool>(),
         robot in robot(),
         members in vec(one_of(USERS), 1..4),
         grants in vec((one_of(USERS).boxed().prop_union(one_of(OTHERS).boxed()), one_of(PREFIXES), grant()), 0..4),
@@ -260,14 +258,13 @@ prop_compose! {
         mirror in mirror(),
         (gates, exceptions) in (btree_map(one_of(PREFIXES), gate(), 0..3), vec(exception(), 0..3)),
     ) -> Stored {
-        Stored { policies, stores_copies, robot, members, grants, limit, webhook, upstream, mirror, gates, exceptions }
+        Stored { policies, robot, members, grants, limit, webhook, upstream, mirror, gates, exceptions }
     }
 }
 
 fn snapshot(stored: Stored) -> Snapshot {
     let mut snapshot = cluster("policy = []");
     let settings = &mut snapshot.settings;
-    settings.policies.stores_copies = stored.stores_copies;
     for (prefix, own) in stored.policies {
         settings.policies.replace(&prefix, own);
     }

@@ -15,8 +15,9 @@ fn cluster(state: &str, held: bool) -> ClusterStatusResponse {
     for (id, held, followers) in [(1, true, vec![record]), (2, held, Vec::new())] {
         let (node, leases) = (u64::from(id), Some(NodeLeases { held, followers, ..Default::default() }));
         let status = NodeStatusResponse { node, is_leader: id == 1, quorum_heard: true, leases, ..Default::default() };
-        cluster.regions.push(RegionStatus { id, ..Default::default() });
-        cluster.members.push(MemberStatus { node, region: id, status: Some(status), ..Default::default() });
+        let members = vec![RegionMember { id, ..Default::default() }];
+        cluster.regions.push(RegionStatus { id, members, ..Default::default() });
+        cluster.members.push(MemberStatus { node, region: id, member: id, status: Some(status), ..Default::default() });
     }
     cluster
 }
@@ -57,16 +58,10 @@ fn suspension_states_the_remaining_time() {
 #[test]
 fn exclusion_does_not_affect_the_leader() {
     let mut cluster = cluster("ineligible", false);
-    cluster.consensus.as_mut().unwrap().lease_excluded = vec![1, 2];
+    cluster.regions.iter_mut().for_each(|region| region.members[0].lease_excluded = true);
     let regions = cluster_from_wire(cluster).regions;
     let states = [0, 1].map(|index| regions[index].read_lease.state);
     assert_eq!(states, [LeaseState::Leader, LeaseState::Excluded]);
-}
-
-#[test]
-fn unfinished_upgrade_is_not_blamed_on_a_setting() {
-    let cluster = ClusterStatusResponse { consensus: None, ..cluster("disabled", false) };
-    assert_eq!(follower(&cluster).state, LeaseState::Unsupported);
 }
 
 #[test]
@@ -81,9 +76,9 @@ fn missing_lease_is_no_health_problem() {
 #[test]
 fn cordoned_or_backfilling_member_is_ineligible() {
     let mut cluster = cluster("ineligible", false);
-    cluster.regions[1].set_state(RegionState::Backfilling);
+    cluster.regions[1].members[0].set_state(RegionState::Backfilling);
     assert_eq!(follower(&cluster).reason.unwrap(), "it is not ready yet");
-    cluster.regions[1].cordoned = true;
+    cluster.regions[1].members[0].cordoned = true;
     assert_eq!(follower(&cluster).reason.unwrap(), "it is cordoned");
 }
 
