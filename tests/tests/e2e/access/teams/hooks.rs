@@ -3,7 +3,7 @@
 use http::{Method, StatusCode};
 use serde_json::Value::Null;
 use serde_json::{Value, json};
-use tests::api::{Api, PASSWORD};
+use tests::api::{Api, PASSWORD, await_items};
 use tests::client::HttpRequest;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::console::Visitor;

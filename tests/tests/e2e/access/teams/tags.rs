@@ -2,7 +2,7 @@
 
 use http::Method;
 use serde_json::{Value, json};
-use tests::api::{Api, request};
+use tests::api::Api;
 use tests::client::{HttpRequest, Payload};
 use tests::image::{Image, MANIFEST, Manifest};
 use tests::source_registry::referrer;
