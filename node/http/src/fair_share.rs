@@ -49,7 +49,7 @@ impl Holder {
 
     pub(super) fn new(client: &auth::Client, access: &AccessControl, address: Client) -> Holder {
         let account = match client {
-            auth::Client::Unrestricted { .. } => Account::Open,
+            auth::Client::Unrestricted => Account::Open,
             auth::Client::Anonymous(_) | auth::Client::Network(_) => Account::Anonymous,
             auth::Client::Authenticated { name, .. } => Account::Named(access.owner_of(name).unwrap_or(name).into()),
         };
