@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use tests::api::request;
 use tests::client::{HttpRequest, HttpResponse, Payload};
 use tests::cluster::WAIT_TIMEOUT;
 use tests::content::{Content, sha256};

@@ -207,8 +207,8 @@ async fn peer_listener_requires_known_key() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn join_token_is_single_use_and_removal_revokes_node() {
+/// A cluster of one node, and two nodes that wait for a join.
+async fn start_with_unjoined_nodes() -> Cluster {
     let mut cluster = Cluster::uninitialized(3, Options::default()).await;
     for index in 0..3 {
         cluster.restart(index);
@@ -220,6 +220,12 @@ async fn join_token_is_single_use_and_removal_revokes_node() {
         })
         .await;
     }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_token_is_single_use_and_removal_revokes_node() {
+    let mut cluster = start_with_unjoined_nodes().await;
     let failing_join = |token: &str, region: &str, member: &str, node: &str| {
         let (status, output) =
             code_and_output(&cli("op", &["join", member, "--node", node, "--region", region, "--token", token]));
