@@ -223,7 +223,7 @@ fn manual_and_advice_use_the_listed_spellings() {
     let mut findings = Vec::new();
     for name in ["README.md", "docs", "config", "cluster-cli", "node"] {
         for path in texts_in(repository.join(name)) {
-            let text = std::fs::read_to_string(&path).unwrap();
+            let text = std::fs::read_to_string(&path).unwrap().replace("\\n", "\n");
             for rest in COMMAND_STARTS.into_iter().flat_map(|start| text.split(start).skip(1)) {
                 let line = rest.split(['`', '\n']).next().unwrap().replace('\\', "").replace("\"\"", "''");
                 let found = unknown_word(&root, line.split('"').next().unwrap());
