@@ -107,7 +107,7 @@ def as_caller(account: str | None, phase: str, folder: Path, options: argparse.N
         command += ["run", f"{ORIGIN}/api/v1/openapi.json", f"--phases={phase}", f"--max-examples={examples}"]
         command += [f"--seed={options.seed}", *([f"--auth={account}:{PASSWORD}"] if account else [])]
         if account != ACCOUNTS["operator"] and not options.full:
-            # These refuse every caller without a role, which tests/tests/e2e/management/tenant_isolation.rs checks for each route.
+            # These refuse every caller without a role, which node/tests/http/tenant_isolation.rs checks for each route.
             command += ["--exclude-path-regex=^/api/v1/(upstreams|imports|mirrors|export|webhooks)"]
         environment = os.environ | {"SCHEMATHESIS_HOOKS": "hooks", "PYTHONPATH": str(ROOT / "tests/api")}
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
