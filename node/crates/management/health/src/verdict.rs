@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn backfill_does_not_hide_a_fault() {
         assert!(assess(&cluster(&["region_backfilling"])).1.ends_with("but tokyo is still joining."));
-        assert!(assess(&cluster(&["region_backfilling", "storage_full"])).1.ends_with("but tokyo is degraded."));
+        let expected = "The cluster has quorum, but tokyo is degraded. Pushes fail in tokyo.";
+        assert_eq!(assess(&cluster(&["region_backfilling", "storage_full"])).1, expected);
     }
 
     #[test]
