@@ -30,10 +30,6 @@ pub(crate) fn has_fields(value: &Value, recorded: &[String]) -> Result<(), Strin
     if value.get("warning").is_some_and(Value::is_null) {
         fields.insert(".warning string".to_owned());
     }
-    // Releases warned that an emptied group's grants remain, even if it had none.
-    if value["command"] == "cluster-cli group set api" && value["warnings"].as_array().is_some_and(Vec::is_empty) {
-        fields.insert(".warnings[] string".to_owned());
-    }
     none_missing(recorded, |field| fields.contains(field))
 }
 

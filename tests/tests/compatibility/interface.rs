@@ -1,4 +1,4 @@
-//! Names that scripts, dashboards and configuration files rely on.
+//! The names of the newest release that scripts, dashboards and configuration files rely on.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use http::Method;
-use serde_json::Value;
+use serde::Deserialize;
 use tests::binaries::{self, binaries, repository};
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, WAIT_TIMEOUT};
@@ -14,18 +14,39 @@ use tests::environment::isolate;
 use tests::wait;
 
 use crate::fields::{has_fields, none_missing};
-use crate::release::{ALL, Interface};
+use crate::release::{Exchange, NEWEST, cli_json, read_json};
+
+/// The contents of `interface.json`.
+#[derive(Deserialize)]
+pub(crate) struct Interface {
+    /// Each command that `--help` shows, alone and with each of its flags.
+    usage: BTreeSet<String>,
+    /// `section.key = value`, without deprecated keys.
+    config: Vec<String>,
+    /// `FILE SCOPE: STATEMENT`.
+    grpc: Vec<String>,
+    /// Requests to the management API, in order.
+    api: Vec<Exchange>,
+    /// Commands, and `PATH TYPE` of each field that they print with `--json`.
+    pub(crate) fields: Vec<(String, Vec<String>)>,
+    /// Requests to the other routes, in order.
+    routes: Vec<Exchange>,
+    /// `NAME TYPE`.
+    metrics: Vec<String>,
+}
+
+impl Interface {
+    pub(crate) fn released() -> Interface {
+        let interface: Interface = read_json(NEWEST, "interface.json");
+        assert!(interface.usage.len() > 100 && interface.config.len() > 100 && interface.grpc.len() > 100);
+        interface
+    }
+}
 
 fn node() -> Command {
     let mut command = Command::new(&binaries().node);
     isolate(&mut command);
     command
-}
-
-fn released(list: fn(Interface) -> Vec<String>) -> BTreeSet<String> {
-    let names: BTreeSet<String> = ALL.into_iter().map(Interface::of).flat_map(list).collect();
-    assert!(names.len() > 100);
-    names
 }
 
 /// Runs no command. A flag may take the first `--help` as its value, or complain that it has none.
@@ -38,7 +59,7 @@ fn help(line: &str) -> Output {
 #[test]
 fn released_commands_and_flags_are_accepted() {
     let mut listed = BTreeSet::new();
-    // A command sorts before its flags. Only a flag that its help does not list, such as an alias, needs its own run.
+    // A command sorts before its flags. Only a flag that its help does not list needs its own run.
     let mut is_accepted = |line: &str| {
         if listed.contains(line) {
             return true;
@@ -51,7 +72,7 @@ fn released_commands_and_flags_are_accepted() {
         output.status.success() || error.contains("a value is required") || error.contains("invalid value '--help'")
     };
     assert!(!is_accepted("cluster-cli status --no-such-flag") && !is_accepted("longshore-node no-such-command"));
-    let refused: Vec<_> = released(|interface| interface.usage).into_iter().filter(|line| !is_accepted(line)).collect();
+    let refused: Vec<_> = Interface::released().usage.into_iter().filter(|line| !is_accepted(line)).collect();
     assert!(refused.is_empty(), "{refused:#?}");
 }
 
@@ -67,19 +88,27 @@ fn check_config(lines: &[&str]) -> Output {
 
 #[test]
 fn released_config_keys_are_accepted() {
-    for commit in ALL {
-        let config = Interface::of(commit).config;
-        let (examples, defaults): (Vec<_>, Vec<_>) =
-            config.iter().map(String::as_str).partition(|line| line.contains("# an example"));
-        let output = check_config(&defaults);
-        assert!(output.status.success(), "{commit}: {output:?}");
-        // Examples name files and hosts that do not exist. A value of the wrong type shows that the key is still read.
-        for (key, _) in examples.iter().map(|line| line.split_once(" = ").unwrap()) {
-            let error = String::from_utf8(check_config(&[&format!("{key} = [[]]")]).stderr).unwrap();
-            assert!(error.contains(key) && error.contains("is not accepted here"), "{commit}: {key}: {error}");
-        }
+    let config = Interface::released().config;
+    let (examples, defaults): (Vec<_>, Vec<_>) =
+        config.iter().map(String::as_str).partition(|line| line.contains("# an example"));
+    let output = check_config(&defaults);
+    assert!(output.status.success(), "{output:?}");
+    // Examples name files and hosts that do not exist. A value of the wrong type shows that the key is still read.
+    for (key, _) in examples.iter().map(|line| line.split_once(" = ").unwrap()) {
+        let error = String::from_utf8(check_config(&[&format!("{key} = [[]]")]).stderr).unwrap();
+        assert!(error.contains(key) && error.contains("is not accepted here"), "{key}: {error}");
     }
 }
+
+/// Fields between nodes that two nodes of the release never use. Their numbers are reserved.
+const RETIRED_GRPC_NAMES: [&str; 6] = [
+    "blobs.proto RelayChain: repeated uint64 nodes = 1;",
+    "blobs.proto StageKind: STAGE_KIND_BACKGROUND = 2;",
+    "blobs.proto StageKind: STAGE_KIND_PROBE = 1;",
+    "blobs.proto StageRequest: RelayChain relay = 3;",
+    "raft.proto PingReply: uint64 unreachable_leader = 20;",
+    "sessions.proto SessionReply: Empty wanted = 5;",
+];
 
 #[test]
 fn released_grpc_names_and_field_numbers_are_kept() {
@@ -93,27 +122,15 @@ fn released_grpc_names_and_field_numbers_are_kept() {
             current.push(format!("{} {scope}: {}", file.file_name().display(), line.trim()));
         }
     }
-    let mut missing = released(|interface| interface.grpc);
-    missing.retain(|old| !current.iter().any(|line| line.starts_with(old)));
+    let mut missing = Interface::released().grpc;
+    missing
+        .retain(|old| !RETIRED_GRPC_NAMES.contains(&old.as_str()) && !current.iter().any(|line| line.starts_with(old)));
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// The JSON values that a command prints for the release's operator.
-pub(crate) fn cli_json(cluster: &Cluster, unpacked: &Path, command: &str) -> Value {
-    let line = if command.contains("NODE") { command.to_owned() } else { format!("{command} --endpoint NODE") };
-    let line = line.replace("NODE", &cluster.regions[0].peer.to_string());
-    let mut cli = binaries::cli();
-    cli.current_dir(unpacked).env("LONGSHORE_HOME", unpacked.join("home"));
-    let output = cli.args(line.split(' ')).arg("--json").output().expect("cluster-cli runs");
-    assert!(output.status.success(), "{command}: {output:?}");
-    serde_json::Deserializer::from_slice(&output.stdout)
-        .into_iter::<Value>()
-        .map(|value| value.expect("JSON"))
-        .collect()
-}
-
 /// Checks the JSON fields, routes and metrics of a cluster on the release's data. This changes the data.
-pub(crate) async fn assert_same_interface(interface: &Interface, cluster: &Cluster, unpacked: &Path) {
+pub(crate) async fn assert_same_interface(cluster: &Cluster, unpacked: &Path) {
+    let interface = Interface::released();
     let registry = cluster.at(0);
     // Some fields and metrics appear only once the nodes have measured something.
     for exchange in &interface.api {

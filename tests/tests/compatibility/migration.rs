@@ -51,7 +51,7 @@ async fn refusal(cluster: &mut Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn migration_survives_a_crash_at_every_step() {
     for steps in [[0, 1, 2], [3, 4, 5]] {
         let mut cluster = release::stopped_cluster(FIRST, Options::default()).await;

@@ -2,14 +2,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tempfile::TempDir;
-use tests::binaries::repository;
+use tests::binaries::{self, repository};
 use tests::client::{HttpRequest, Payload};
-use tests::cluster::{Cluster, NAMES, Options, WAIT_TIMEOUT};
+use tests::cluster::{Cluster, HttpTransport, NAMES, Options, WAIT_TIMEOUT};
 use tests::content::sha256;
 use tests::operator::Operator;
 use tests::registry::Registry;
@@ -23,40 +24,29 @@ pub(crate) const THIRD: &str = "36cb10a3";
 pub(crate) const FOURTH: &str = "8b98c12d";
 pub(crate) const FIFTH: &str = "988fad1d";
 pub(crate) const SIXTH: &str = "8f3784d4";
-pub(crate) const ALL: [&str; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
+pub(crate) const NEWEST: &str = "853f3a62";
 
-/// The contents of `interface.json`.
+/// The contents of `data.json`: what the release answered on its own data.
 #[derive(Deserialize)]
-pub(crate) struct Interface {
-    /// Each command, alone and with each of its flags.
-    pub(crate) usage: Vec<String>,
-    /// `section.key = value`.
-    pub(crate) config: Vec<String>,
-    /// `FILE SCOPE: STATEMENT`.
-    pub(crate) grpc: Vec<String>,
-    /// Requests that read the stored data.
+pub(crate) struct StoredData {
+    /// Requests to the registry.
     pub(crate) reads: Vec<Exchange>,
     /// Commands that print stored data, and their output.
     pub(crate) listings: Map<String, Value>,
-    /// Requests to the management API, in order.
-    #[serde(default)]
-    pub(crate) api: Vec<Exchange>,
-    /// Commands, and `PATH TYPE` of each field that they print with `--json`.
-    pub(crate) fields: Vec<(String, Vec<String>)>,
-    /// Requests to the other routes, in order. They finish an upload that the release left open.
-    pub(crate) routes: Vec<Exchange>,
-    /// `NAME TYPE`.
-    pub(crate) metrics: Vec<String>,
+    /// Requests that finish an upload that the release left open, in order.
+    pub(crate) upload: Vec<Exchange>,
+    /// Requests to the management API that show that an object exists, or that a list has an entry.
+    pub(crate) objects: Vec<Exchange>,
 }
 
 /// A request, and the release's response.
 #[derive(Deserialize)]
 pub(crate) struct Exchange {
     method: String,
-    path: String,
+    pub(crate) path: String,
     body: String,
     media_type: Option<String>,
-    status: u16,
+    pub(crate) status: u16,
     headers: Vec<String>,
     digest: Option<String>,
     json: Option<Value>,
@@ -69,11 +59,14 @@ pub(crate) fn directory() -> PathBuf {
     repository().join("tests/tests/compatibility")
 }
 
-impl Interface {
-    pub(crate) fn of(commit: &str) -> Interface {
-        let text =
-            fs::read(directory().join("releases").join(commit).join("interface.json")).expect("a recorded release");
-        serde_json::from_slice(&text).expect("a valid recording")
+pub(crate) fn read_json<T: DeserializeOwned>(commit: &str, name: &str) -> T {
+    let text = fs::read(directory().join("releases").join(commit).join(name)).expect("a recorded release");
+    serde_json::from_slice(&text).expect("a valid recording")
+}
+
+impl StoredData {
+    pub(crate) fn of(commit: &str) -> StoredData {
+        read_json(commit, "data.json")
     }
 }
 
@@ -103,7 +96,7 @@ impl Exchange {
 
 /// Asserts that a region serves all that the release served. It may have to catch up first.
 pub(crate) async fn assert_serves(commit: &str, registry: &Registry) {
-    let reads = Interface::of(commit).reads;
+    let reads = StoredData::of(commit).reads;
     assert!(reads.len() > 20);
     for read in &reads {
         wait::until("the stored data", WAIT_TIMEOUT, || read.replay(registry)).await;
@@ -112,12 +105,48 @@ pub(crate) async fn assert_serves(commit: &str, registry: &Registry) {
 
 /// Unpacks `dev/`, the directory of `cluster-cli dev`. Later releases also have `backup` and the operator's `home/`.
 pub(crate) fn unpack(commit: &str) -> TempDir {
+    extract(commit, "data.tar.gz")
+}
+
+/// Unpacks `settings.toml`, `full.tar` and `incremental.tar`, which the release exported from its recorded data.
+pub(crate) fn unpack_exports(commit: &str) -> TempDir {
+    extract(commit, "exports.tar.gz")
+}
+
+fn extract(commit: &str, name: &str) -> TempDir {
     let target = tempfile::tempdir().expect("a temporary directory");
-    let archive = directory().join("releases").join(commit).join("data.tar.gz");
-    assert!(
-        Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(target.path()).status().expect("tar runs").success()
-    );
+    let archive = directory().join("releases").join(commit).join(name);
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(target.path()).status();
+    assert!(status.expect("tar runs").success());
     target
+}
+
+/// Runs a command as the release's operator. `NODE` stands for the address of the first region.
+pub(crate) fn cli(cluster: &Cluster, unpacked: &Path, command: &str) -> Output {
+    let line = if command.contains("NODE") { command.to_owned() } else { format!("{command} --endpoint NODE") };
+    let line = line.replace("NODE", &cluster.regions[0].peer.to_string());
+    let mut cli = binaries::cli();
+    cli.current_dir(unpacked).env("LONGSHORE_HOME", unpacked.join("home"));
+    cli.args(line.split(' ')).output().expect("cluster-cli runs")
+}
+
+/// The JSON values that a command prints.
+pub(crate) fn cli_json(cluster: &Cluster, unpacked: &Path, command: &str) -> Value {
+    let output = cli(cluster, unpacked, &format!("{command} --json"));
+    assert!(output.status.success(), "{command}: {output:?}");
+    serde_json::Deserializer::from_slice(&output.stdout)
+        .into_iter::<Value>()
+        .map(|value| value.expect("JSON"))
+        .collect()
+}
+
+/// The options that suit a release's data: only the first release had no certificates.
+pub(crate) fn options(commit: &str) -> Options {
+    if commit == FIRST {
+        Options { allowed: vec!["peer_tls_disabled"], ..Options::default() }
+    } else {
+        Options { transport: HttpTransport::Https, ..Options::default() }
+    }
 }
 
 /// `name:secret`, if the recorded registry requires a login.
