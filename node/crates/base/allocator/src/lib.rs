@@ -1,4 +1,8 @@
 //! Layer 1: mimalloc, tuned to keep resident memory low.
+//!
+//! ```text
+//! counting    the allocator, which can count the bytes in use
+//! ```
 
 mod counting;
 

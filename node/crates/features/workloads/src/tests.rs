@@ -136,7 +136,7 @@ fn other_input_is_an_error() {
         (&KUBECTL_YAML.repeat(2), "duplicate"),
         (&format!("a0: &a0 [x, x]\n{}", String::from_iter(laughs)), "budget"),
         (&format!("a: &a {}\nb: [{}]", "x".repeat(1 << 16), "*a,".repeat(300)), "budget"),
-        (&format!("a: {}", "[".repeat(200)), "Depth"),
+        (&format!("a: {}{}", "[".repeat(200), "]".repeat(200)), "Depth"),
     ] {
         assert!(parse(text).unwrap_err().contains(problem), "{text}: {:?}", parse(text));
     }

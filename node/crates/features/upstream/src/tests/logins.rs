@@ -56,7 +56,7 @@ async fn hidden_repository_differs_from_a_rejected_token() {
         [("insufficient_scope", 401, true), ("invalid_token", 401, false), ("", 200, true), ("", 401, false)]
     {
         let realm = realm();
-        let demand = format!("{},error={reason}", challenge(&realm));
+        let demand = format!(r#"{},error="{reason}""#, challenge(&realm));
         let script = move |request: &Received| reply(if request.is("GET /v2/ ") { ping } else { 401 }, &demand, "");
         let error = pull(&logged_in(&registry(&realm, script).1)).await.unwrap_err();
         assert_eq!(
