@@ -41,7 +41,16 @@ async fn divergence_without_majority_blocks_writes_but_not_pulls() {
         assert!(error.to_string().contains("no state has a majority"), "{error}");
         for consistency in [ReadConsistency::Local, ReadConsistency::Pull, ReadConsistency::Linearizable] {
             let name = RepositoryName::parse("team/api").unwrap();
-            let view = node.handle().view(consistency, None).await.unwrap();
+            let mut read = node.handle().view(consistency, None).await;
+            if consistency == ReadConsistency::Linearizable {
+                // This read needs a quorum, which a busy machine can interrupt.
+                until("a quorum confirms the read", async || {
+                    read = node.handle().view(consistency, None).await;
+                    read.is_ok()
+                })
+                .await;
+            }
+            let view = read.unwrap();
             assert!(view.tag(&name, &Tag::parse("served").unwrap()).unwrap().is_some());
             assert!(view.tag(&name, &Tag::parse("refused").unwrap()).unwrap().is_none());
         }

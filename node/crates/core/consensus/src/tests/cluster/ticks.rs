@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use runtime::clock;
 use state::Command;
 
 use super::leases::id;
 use super::{make_leader, put, write};
-use crate::tests::support::{TestNode, cluster, until};
+use crate::tests::support::{TIMEOUT, TestNode, cluster, until};
 
 fn cluster_time_ms(node: &TestNode) -> u64 {
     node.handle().local_view().unwrap().meta().unwrap().unwrap().cluster_time_ms
@@ -20,11 +21,20 @@ async fn pending_tick_is_not_forwarded_to_the_next_leader() {
     make_leader(&nodes, 0).await;
     let [old, new] = [&nodes[0], &nodes[1]].map(TestNode::handle);
     let _no_other_ticks = (new.proposer().tick_mark.lock().await, nodes[2].handle().proposer().tick_mark.lock().await);
-    // An idle cluster ticks only once a minute.
-    write(&nodes[0], put(1, "latest", 10)).await;
-    let held = old.raft_node().transfer.hold_proposals().await;
-    let is_pending = async || tokio::time::timeout(Duration::from_millis(200), old.proposer().tick_mark.lock()).await;
-    until("a tick is pending", async || is_pending().await.is_err()).await;
+    let deadline = clock::now() + TIMEOUT;
+    let held = loop {
+        make_leader(&nodes, 0).await;
+        // An idle cluster ticks only once a minute. A tick right after this write makes it idle again.
+        write(&nodes[0], put(1, "latest", 10)).await;
+        let held = old.raft_node().transfer.hold_proposals().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let is_pending =
+            tokio::time::timeout(Duration::from_millis(200), old.proposer().tick_mark.lock()).await.is_err();
+        if is_pending {
+            break held;
+        }
+        assert!(clock::now() < deadline, "timed out waiting until a tick is pending");
+    };
     until("another node leads", async || {
         old.raft_node().raft.trigger().transfer_leader(id(&nodes[1]).0).await.unwrap();
         new.quorum().is_leader

@@ -7,7 +7,7 @@ use runtime::Tasks;
 use state::command::Proposal;
 use state::{Command, FORMAT_LEVEL, FORMAT_LEVEL_MIN, wire};
 
-use super::leases::id;
+use super::leases::{finish_backfill, id};
 use super::recover::{back_up, restore, wait_until_sole_member};
 use super::{put, read_tag, refused_write, replace_node, wait_for_same_state, write};
 use crate::bootstrap::{self, FormatStore};
@@ -118,6 +118,7 @@ async fn write_waits_for_the_last_node_to_report() {
 async fn forced_removal_of_a_lost_member_raises_the_level() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = old_cluster(root.path(), 3).await;
+    finish_backfill(&nodes[1]).await;
     nodes[0].stop().await;
     write(&nodes[1], Command::RemoveMember { member: MemberId(1), force: true }).await;
     assert_takes_writes(&nodes[2]).await;
