@@ -122,7 +122,7 @@ impl Endpoints {
     ) -> Result<Option<connect::AuthenticatedNode>, Failure> {
         let mut failures = Vec::new();
         for (position, endpoint) in self.list.iter().enumerate() {
-            let least = if registry::is_url(endpoint) { registry::DEADLINE_MIN } else { Duration::ZERO };
+            let least = if is_url(endpoint) { registry::DEADLINE_MIN } else { Duration::ZERO };
             let deadline = options.deadline.max(least);
             let status = match connect::connect_with_identity(endpoint).await {
                 Err(reason) => connect::unavailable_status(&reason),
@@ -282,6 +282,10 @@ async fn call_with_deadline<Q, T>(
             Err(Failure::unavailable(message, "run the same command again; it is safe to repeat"))
         }
     }
+}
+
+pub(crate) fn is_url(endpoint: &str) -> bool {
+    endpoint.contains("://") && !endpoint.starts_with("unix:")
 }
 
 fn with_hint(code: Code, message: &str, hint: &str) -> Status {

@@ -13,8 +13,8 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use super::plaintext::accept_insecure;
 use super::plaintext::{is_insecure, may_skip_tls};
-use super::registry::{self, Registry};
-use super::{Client, HINT_METADATA_KEY};
+use super::registry::Registry;
+use super::{Client, HINT_METADATA_KEY, is_url};
 use crate::failure::describe_io_error;
 use crate::keys::ConfigDirectory;
 
@@ -41,7 +41,7 @@ pub(crate) struct AuthenticatedNode {
 /// Connects to a node and also returns its identity, if the connection is authenticated.
 pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Option<AuthenticatedNode>), ConnectError> {
     let unauthenticated = |client| (client, None);
-    if registry::is_url(endpoint) {
+    if is_url(endpoint) {
         let tunnel = Registry::open(endpoint).await.map_err(ConnectError::Login)?;
         return Ok(unauthenticated(AdminClient::through(tunnel)));
     }

@@ -7,7 +7,7 @@ use proto::admin::{ListReportersRequest, NodeStatusRequest};
 use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
-use super::{Client, registry, with_hint};
+use super::{Client, is_url, with_hint};
 
 const MESSAGE: &str = "this node runs a release before 853f3a62, which this cluster-cli does not support";
 const HINT: &str = "upgrade every node to 853f3a62 first, or stop all nodes and start them with this release; see \
@@ -25,7 +25,7 @@ pub(super) fn is_refusal(status: &Status) -> bool {
 /// Asks each endpoint once. The registry's port is asked only before a change, because anonymous clients may not ask.
 pub(super) async fn refuse(client: &Client, endpoint: &str, is_write: bool) -> Result<(), Status> {
     static SUPPORTED: Mutex<BTreeSet<String>> = Mutex::const_new(BTreeSet::new());
-    let is_registry = registry::is_url(endpoint);
+    let is_registry = is_url(endpoint);
     if (is_registry && !is_write) || SUPPORTED.lock().await.contains(endpoint) {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
 use super::secrets::{self, Credentials};
-use super::{Endpoints, endpoint_failure, older_node, plaintext, with_hint};
+use super::{Endpoints, endpoint_failure, is_url, older_node, plaintext, with_hint};
 use crate::failure::{Exit, Failure};
 use crate::keys::{AccountLogin, ConfigDirectory, SecretSource};
 use crate::value_parsers::host_port;
@@ -39,10 +39,6 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
         Ok(url) if is_url(text) && (url.starts_with("https://") || saved_login(&url).is_some()) => Ok(url),
         _ => host_port(text),
     }
-}
-
-pub(crate) fn is_url(endpoint: &str) -> bool {
-    endpoint.contains("://") && !endpoint.starts_with("unix:")
 }
 
 pub(crate) fn host_of(url: &str) -> &str {
