@@ -11,6 +11,8 @@ const TEXT_BYTES_MAX: usize = 64;
 const MONTH_MS: u64 = 2_630_016_000;
 /// 365.25 days.
 const YEAR_MS: u64 = 31_557_600_000;
+/// The units that [`exact_duration`] writes.
+const EXACT_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// An invalid size or duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +62,11 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, Error> {
         return Ok(0);
     }
     let lowercase = text.to_lowercase();
+    // An export may have any stored value, and jiff stops at 20,000 years.
+    let exact = |(unit, unit_ms): (&str, u64)| lowercase.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(unit_ms);
+    if let Some(ms) = EXACT_UNITS.into_iter().find_map(exact) {
+        return Ok(ms);
+    }
     // jiff takes a fraction of an hour, but not of a day.
     let days = ["d", "day", "days"].into_iter().find_map(|unit| lowercase.strip_suffix(unit));
     if let Some(days) = days.filter(|days| days.contains('.') && !days.contains(char::is_alphabetic)) {
@@ -105,7 +112,7 @@ pub fn exact_size(bytes: u64) -> String {
 
 /// Formats milliseconds as one word that [`parse_duration_ms`] reads back exactly, such as `7d` or `90min`.
 pub fn exact_duration(ms: u64) -> String {
-    in_largest_unit(ms, [("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)].into_iter())
+    in_largest_unit(ms, EXACT_UNITS.into_iter())
 }
 
 fn in_largest_unit(value: u64, units: impl Iterator<Item = (&'static str, u64)>) -> String {
@@ -126,6 +133,7 @@ mod tests {
             assert_eq!(parse_duration_ms(&exact_duration(value)), Ok(value));
         }
         assert_eq!(parse_size(&exact_size(u64::MAX)), Ok(u64::MAX));
+        assert_eq!(parse_duration_ms(&exact_duration(u64::MAX)), Ok(u64::MAX));
         assert_eq!([exact_size(512 << 20), exact_duration(5_400_000)], ["512MiB", "90min"]);
     }
 
