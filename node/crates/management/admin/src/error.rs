@@ -19,7 +19,8 @@ const LOG_HINT: &str = "ask an operator to check the node's log";
 pub(crate) const STATUS_HINT: Remedy = Remedy::fixed_command("run `cluster-cli status` to see regions and nodes");
 pub(crate) const LEADER_HINT: Remedy =
     Remedy::fixed_command("check the current leader with `cluster-cli status --verbose`, then retry");
-const UNCHANGED_HINT: &str = "nothing was changed; retry once a majority of the voting nodes is up";
+const UNCHANGED_HINT: &str =
+    "nothing was changed; retry once a majority of the voting nodes is up, and any upgrade is complete";
 pub(crate) const VERSION_HINT: Remedy = Remedy::fixed_command("use a cluster-cli of the same version as the node");
 pub(crate) const REGIONS_HINT: Remedy = Remedy::fixed_command("run `cluster-cli regions` to list the regions");
 
