@@ -32,7 +32,7 @@ fn parse_tests(file: &str, text: &str) -> Vec<Test> {
             is_test |= line.starts_with("#[test") || line.starts_with("#[tokio::test");
             match line {
                 "#[ignore = \"runs in CI\"]" => tier = Tier::Ci,
-                "#[ignore = \"long\"]" => tier = Tier::Area,
+                "#[ignore = \"runs by area\"]" => tier = Tier::Area,
                 _ => {}
             }
         } else if let Some(signature) = line.trim_start_matches("async ").strip_prefix("fn ") {
