@@ -198,11 +198,8 @@ mod tests {
         #[test]
         fn whole_numbers_are_exact_up_to_overflow(bits: u64, shift in 0..64_u32) {
             let number = bits >> shift;
-            for (unit, ms) in [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)] {
-                let parsed = parse_duration_ms(&format!("{number}{unit}")).ok();
-                if parsed.is_some() || number < 19_000 * YEAR_MS / ms {
-                    prop_assert_eq!(parsed, Some(number * ms));
-                }
+            for (unit, ms) in [("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)] {
+                prop_assert_eq!(parse_duration_ms(&format!("{number}{unit}")).ok(), number.checked_mul(ms));
             }
             prop_assert_eq!(parse_size(&format!("{number}MiB")).ok(), number.checked_mul(1 << 20));
         }
