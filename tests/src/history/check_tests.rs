@@ -614,3 +614,17 @@ fn unknown_upload_may_precede_a_refusal_that_ends_after_a_read() {
     ]);
     history.assert_consistent();
 }
+
+/// Only the states between the deletion and the second upload explain the mount.
+#[test]
+fn unknown_deletion_may_precede_a_mount_that_overlaps_a_later_upload() {
+    let mut history = HistoryBuilder::default();
+    history.add(Request::PushBlob { repository: "base".into(), digest: "c1".into() }, success(201, 1));
+    history.add_unknown(Request::DeleteBlob { repository: "base".into(), digest: "c1".into() });
+    history.add_concurrent([
+        (mount(None, "c1"), Reply(202, None, ResponseDetail::Nothing)),
+        (push("c1"), success(201, 5)),
+    ]);
+    history.add(push("c2"), success(201, 9));
+    history.assert_consistent();
+}

@@ -162,7 +162,8 @@ impl<'a> Search<'a> {
                 if reach.is_none() || is_impossible {
                     failure.blame.extend(relevant_writes);
                     // The write had no effect even directly before the response, so earlier positions cannot help.
-                    if nth == 0 && next.event == first.event && next.mismatch == first.mismatch {
+                    let has_no_effect = nth == 0 && next.event == first.event && next.mismatch == first.mismatch;
+                    if has_no_effect && !self.may_precede_conflicting_write(first) {
                         break;
                     }
                 } else {
@@ -188,6 +189,18 @@ impl<'a> Search<'a> {
             }
         }
         Err(failure)
+    }
+
+    /// True if the response has no revision, and may come from a state before an acknowledged write that affects it.
+    fn may_precede_conflicting_write(&self, first: &Violation) -> bool {
+        let violating = &self.events[first.event];
+        let possible = self.bounds.lower_bound[first.event] + 1..=first.at;
+        let is_concurrent = |event: &Event| {
+            is_acknowledged_write(event)
+                && event.revision().is_some_and(|revision| possible.contains(&revision))
+                && conflicts(self.contents, &event.request, &violating.request)
+        };
+        violating.revision().is_none() && self.events.iter().any(is_concurrent)
     }
 
     /// The unknown writes that can affect the violating response.
