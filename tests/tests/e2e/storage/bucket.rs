@@ -131,6 +131,7 @@ async fn bucket_regions_survive_restart_object_loss_and_outage() {
     cluster.kill(0);
     cluster.restart(0);
     cluster.at(0).pull_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT).await.expect("pull after restart");
+    cluster.await_ready().await;
 
     // An externally deleted object is replicated again, without client errors.
     let lost = image.blobs[2].digest();
