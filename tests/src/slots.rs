@@ -21,16 +21,21 @@ impl Slots {
 
     /// `cluster-cli dev` starts all of its nodes within one timeout of the test, so it gets a whole core.
     pub async fn for_dev() -> Slots {
-        Slots::acquire(SLOTS_PER_CORE).await
+        Slots::acquire(SLOTS_PER_CORE.into()).await
     }
 
-    async fn acquire(count: u16) -> Slots {
+    /// For a test that keeps all cores busy. Transfers run at a low priority, so its neighbours would starve.
+    pub async fn for_whole_machine() -> Slots {
+        Slots::acquire(u32::try_from(slot_count()).expect("a machine has fewer cores")).await
+    }
+
+    async fn acquire(count: u32) -> Slots {
         static FREE: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(slot_count()));
         thread_local!(static HELD: RefCell<Weak<SemaphorePermit<'static>>> = RefCell::default());
         if let Some(permit) = HELD.with_borrow(Weak::upgrade) {
             return Slots { _permit: permit };
         }
-        let permit = Arc::new(FREE.acquire_many(count.into()).await.expect("the semaphore is never closed"));
+        let permit = Arc::new(FREE.acquire_many(count).await.expect("the semaphore is never closed"));
         HELD.set(Arc::downgrade(&permit));
         Slots { _permit: permit }
     }

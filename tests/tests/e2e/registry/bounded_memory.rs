@@ -9,6 +9,7 @@ use tests::content::{Content, PIECE_BYTES};
 use tests::image::Blob;
 use tests::operator::Operator;
 use tests::registry::{Registry, RegistryError};
+use tests::slots::Slots;
 use tests::{heap, scale};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -82,6 +83,7 @@ async fn measure_large_blob(options: Options, mib: u64) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn large_blob_on_lan() {
+    let _slots = Slots::for_whole_machine().await;
     assert_bounded(&measure_large_blob(options(), 160).await, "lan");
 }
 
@@ -118,6 +120,7 @@ async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn concurrent_uploads_on_lan() {
+    let _slots = Slots::for_whole_machine().await;
     // The uploads together are twice the bound.
     let rises = measure_concurrent_uploads(options(), 4).await;
     let max = scale::ABOVE_IDLE_BYTES_MAX + CONCURRENT_UPLOADS * UPLOAD_BUFFER_BYTES;
@@ -127,6 +130,7 @@ async fn concurrent_uploads_on_lan() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn concurrent_uploads_on_wan() {
+    let _slots = Slots::for_whole_machine().await;
     // The uploads together are twice the bound.
     let rises = measure_concurrent_uploads(wan_options(), 4).await;
     assert_below(scale::ABOVE_IDLE_BYTES_MAX + LINK_WINDOW_BYTES_MAX, &rises, "64 concurrent uploads, wan");
@@ -135,6 +139,7 @@ async fn concurrent_uploads_on_wan() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn fetch_through_with_slow_reader() {
+    let _slots = Slots::for_whole_machine().await;
     let seed = scale::seed("bounded memory slow");
     let content = Content::new(seed, scale::scaled(120, 512) * PIECE_BYTES);
     let read_mib = scale::scaled(5, 60);
@@ -178,6 +183,7 @@ async fn upload_via_other_region(owner: Registry, forwarder: Registry, content: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn uploads_forwarded_over_slow_link() {
+    let _slots = Slots::for_whole_machine().await;
     let seed = scale::seed("bounded memory passed on");
     // The link alone needs 16 s of the default response deadline of 19 s.
     let settings = vec![("writes.response_max", tests::config::quoted("5min"))];
@@ -226,6 +232,7 @@ async fn uploads_forwarded_over_slow_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn large_blob_on_wan() {
+    let _slots = Slots::for_whole_machine().await;
     // The origin only sends, and the next region of the chain also receives. The blob is twice the higher bound.
     let rises = measure_large_blob(wan_options(), 352).await;
     let sender_max = scale::ABOVE_IDLE_BYTES_MAX + LINK_WINDOW_BYTES_MAX;
