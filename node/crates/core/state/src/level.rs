@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 20;
+pub const FORMAT_LEVEL: u32 = 21;
 
 /// The lowest level at which a cluster takes writes, and which each of its nodes must support. Other crates assume it.
 /// Lower levels exist so that old data opens, and old logs replay.
@@ -87,6 +87,9 @@ pub(crate) const HANDOFF_LEVEL: u32 = 19;
 /// Adds deployed images, blocks, the permission `report`, and the uses that edge sites report. A use restarts the
 /// `untagged` period, and the content of a tag decides whether it is attached to an image.
 pub(crate) const IN_USE_LEVEL: u32 = 20;
+
+/// Protects data and access by default.
+pub const SAFE_DEFAULTS_LEVEL: u32 = 21;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -291,7 +294,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
         SAFEGUARDS_LEVEL..=REMOTE_LEVEL => Some(&LEVEL_10),
-        SAFETY_LEVEL..=IN_USE_LEVEL => Some(&LEVEL_14),
+        SAFETY_LEVEL..=SAFE_DEFAULTS_LEVEL => Some(&LEVEL_14),
         _ => None,
     }
 }

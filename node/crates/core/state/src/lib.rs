@@ -36,7 +36,7 @@ pub mod wire;
 
 pub use command::Command;
 pub use condition::{Condition, Resource, Version};
-pub use level::{FORMAT_LEVEL, FORMAT_LEVEL_MIN, PULL_REPORTS_PER_WINDOW};
+pub use level::{FORMAT_LEVEL, FORMAT_LEVEL_MIN, PULL_REPORTS_PER_WINDOW, SAFE_DEFAULTS_LEVEL};
 pub use outcome::Outcome;
 pub use table::journal::{ContentKey, Journal};
 pub use table::{Batch, ChangeSummary, Divergence, Error, StateHasher, TABLE, probe_cluster_rows};

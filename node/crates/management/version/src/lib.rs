@@ -8,7 +8,7 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub const COMMIT: &str = env!("BUILT_COMMIT");
 
 /// A copy of `state::FORMAT_LEVEL` for `cluster-cli`, which cannot import it. The node compiles only if they are equal.
-pub const FORMAT_LEVEL: u32 = 20;
+pub const FORMAT_LEVEL: u32 = 21;
 
 /// The format level of the oldest release whose nodes `cluster-cli` can use.
 pub const FORMAT_LEVEL_MIN: u32 = 20;

@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 19] = [
+const RECORDINGS: [Recording; 20] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -49,7 +49,8 @@ const RECORDINGS: [Recording; 19] = [
     recording!(17..=17, "level-17"),
     recording!(18..=18, "level-18"),
     recording!(19..=19, "level-19"),
-    recording!(20..=FORMAT_LEVEL, "level-20"),
+    recording!(20..=20, "level-20"),
+    recording!(21..=FORMAT_LEVEL, "level-21"),
 ];
 
 const RELEASED_LEVELS: [u32; 7] = [1, 9, 13, 14, 16, 18, 20];
