@@ -42,7 +42,10 @@ const SUDO_HINT: &str = "run this command with sudo, or log in with `cluster-cli
 pub(crate) type Client = AdminClient;
 
 const WRITE_DEADLINE: Duration = Duration::from_secs(40);
-pub(crate) const READ: CallOptions = CallOptions { deadline: Duration::from_secs(5), is_write: false };
+/// For connections and the status, which wait for nothing.
+pub(crate) const STATUS: CallOptions = CallOptions { deadline: Duration::from_secs(5), is_write: false };
+/// A node that is catching up makes a query wait for up to 14 s.
+pub(crate) const READ: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };
 pub(crate) const WRITE: CallOptions = CallOptions { deadline: WRITE_DEADLINE, is_write: true };
 /// For a call that responds only after a node has read whole blobs. The largest takes six days at 2 MiB/s. Keepalives
 /// detect a lost node sooner.
@@ -92,7 +95,8 @@ impl Endpoints {
     /// Returns the cluster status from the first node that responds.
     pub(crate) async fn cluster(&self) -> Result<Cluster, Failure> {
         let slot = Cell::new(None);
-        let authenticated = self.send(READ, &attempt(&ClusterStatusRequest {}, &Client::cluster_status, &slot)).await?;
+        let authenticated =
+            self.send(STATUS, &attempt(&ClusterStatusRequest {}, &Client::cluster_status, &slot)).await?;
         let mut response = slot.into_inner().expect("a successful attempt stores its response");
         // The CA may have been rotated, or nodes may have joined, since the membership was stored.
         if let Some(identity) = authenticated.filter(|identity| identity.cluster == response.cluster) {

@@ -30,7 +30,7 @@ use std::process::ExitCode;
 use crate::cli::parse_arguments;
 
 // What most commands share. They import it from the crate root.
-use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::client::{Client, Endpoints, READ, STATUS, WRITE};
 use crate::failure::{Exit, Failure};
 use crate::keys::ConfigDirectory;
 use crate::options::{CommonArgs, Output};

@@ -15,10 +15,11 @@ use crate::swappable::Swappable;
 use crate::telemetry::Metrics;
 
 pub fn router(phase: PhaseCell, metrics: Metrics) -> Router {
-    let [liveness_path, readiness_path, metrics_path] = HEALTH_PATHS;
+    let [liveness_path, readiness_path, region_path, metrics_path] = HEALTH_PATHS;
     Router::new()
         .route(liveness_path, get(async || "alive\n"))
-        .route(readiness_path, get(readyz).with_state(phase))
+        .route(readiness_path, get(readyz).with_state(phase.clone()))
+        .route(region_path, get(readyz_in_region).with_state(phase))
         .route(metrics_path, get(show_metrics).with_state(metrics))
         .method_not_allowed_fallback(async |method: Method| node_http::method_not_allowed(&method))
 }
@@ -56,6 +57,16 @@ async fn readyz(State(phase): State<PhaseCell>, RawQuery(query): RawQuery) -> Re
         Some("for=push") => Traffic::Push,
         Some(_) => return (StatusCode::BAD_REQUEST, "the query must be for=pull or for=push\n").into_response(),
     };
+    report_readiness(&phase, purpose)
+}
+
+/// For a balancer or a Kubernetes Service that chooses among one region's members, and has nowhere else to send
+/// clients. It is a path of its own, because some health checks allow no query.
+async fn readyz_in_region(State(phase): State<PhaseCell>) -> Response {
+    report_readiness(&phase, Traffic::PullInRegion)
+}
+
+fn report_readiness(phase: &PhaseCell, purpose: Traffic) -> Response {
     let phase = phase.get();
     let health = HealthSnapshot::gather(&phase);
     let readiness = health.readiness(purpose);

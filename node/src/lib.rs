@@ -20,7 +20,7 @@
 //! cluster_cert                     the cluster-managed TLS certificate and its ACME renewal
 //! dns                              the GeoDNS server and its health checks
 //! telemetry, handover              logs and metrics; waiting for replication at shutdown
-//! service_checks                   probes of disks and siblings, for readiness
+//! service_checks                   probes of disks and other members, for readiness
 //! capacity                         default limits from the memory and descriptors of the process
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest

@@ -1,5 +1,7 @@
-//! Runs the background checks that readiness depends on: both volumes and the siblings.
+//! Runs the background checks that readiness depends on: both volumes, the siblings and the other regions.
 
+mod current_node;
+mod reports;
 mod siblings;
 
 use std::sync::Arc;
@@ -26,6 +28,7 @@ pub(crate) fn start(services: Arc<Services>, config: Arc<Config>, tasks: &Tasks)
             () = services.blobs.probe_disk() => {}
             () = report_blob_stalls(&services) => {}
             () = siblings::watch(&services, &config) => {}
+            () = current_node::watch(&services, &config) => {}
         }
     });
 }

@@ -226,7 +226,7 @@ class Templates(unittest.TestCase):
     def test_gke_checks_readiness_on_the_registry_port(self) -> None:
         found = behind("gke", "--set=containerPorts.registry=8443,tls.secretName=tls")
         check = found["BackendConfig"]["spec"]["healthCheck"]
-        self.assertEqual([check[key] for key in ("type", "port", "requestPath")], ["HTTPS", 8443, "/readyz"])
+        self.assertEqual([check[key] for key in ("type", "port", "requestPath")], ["HTTPS", 8443, "/readyz/region"])
         link = found["Service"]["metadata"]["annotations"]["cloud.google.com/backend-config"]
         self.assertEqual(json.loads(link), {"default": "longshore-paris"})
 

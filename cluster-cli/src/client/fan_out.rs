@@ -7,7 +7,7 @@ use health::cluster::member_name;
 use itertools::Itertools as _;
 use tonic::Status;
 
-use super::{CallOptions, Client, Endpoints, READ, node_status};
+use super::{CallOptions, Client, Endpoints, STATUS, node_status};
 use crate::cluster::{Cluster, Member, Node};
 use crate::failure::Failure;
 
@@ -73,7 +73,7 @@ async fn find_route(views: &[(String, Cluster)], cluster: &str, member: &Member)
             return Ok((endpoint.clone(), status.clone()));
         }
     }
-    match node_status(&member.peer_address, READ.deadline).await {
+    match node_status(&member.peer_address, STATUS.deadline).await {
         Ok(status) if status.node == member.node && status.cluster == cluster => {
             Ok((member.peer_address.clone(), status))
         }
@@ -84,7 +84,7 @@ async fn find_route(views: &[(String, Cluster)], cluster: &str, member: &Member)
 impl Target {
     /// The node at `endpoint`, which need not be a member.
     pub(crate) async fn at(endpoint: &str) -> Result<Target, Failure> {
-        let status = node_status(endpoint, READ.deadline).await?;
+        let status = node_status(endpoint, STATUS.deadline).await?;
         let region = if status.region.is_empty() { "uninitialized".to_owned() } else { status.region.clone() };
         let member = member_name(&region, &status.member).to_owned();
         let (node, address) = (status.node, status.peer_address.clone());

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use proto::admin::{Believed as WireMembership, ShowTrustRequest};
 use tls::TrustAnchor;
 
-use super::READ;
+use super::STATUS;
 use super::connect::{AuthenticatedNode, connect_with_identity};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
@@ -131,7 +131,7 @@ async fn fetch_membership(endpoint: &str) -> Option<(AuthenticatedNode, WireMemb
         let (client, node) = connect_with_identity(endpoint).await.ok()?;
         Some((node?, client.show_trust(ShowTrustRequest {}).await.ok()?.believed?))
     };
-    tls::resolver::timeout(READ.deadline, request).await.ok()?
+    tls::resolver::timeout(STATUS.deadline, request).await.ok()?
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use proto::admin::LocateRequest;
 
-use super::{Client, Endpoints, READ, node_status};
+use super::{Client, Endpoints, READ, STATUS, node_status};
 use crate::output::errln;
 
 impl Endpoints {
@@ -18,7 +18,7 @@ impl Endpoints {
         let probes = located
             .endpoints
             .into_iter()
-            .map(async |endpoint| node_status(&endpoint, READ.deadline).await.is_ok().then_some(endpoint));
+            .map(async |endpoint| node_status(&endpoint, STATUS.deadline).await.is_ok().then_some(endpoint));
         let inside: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
         if inside.is_empty() {
             errln!("warning: no node inside the placement is reachable from here; asking a node outside it");

@@ -15,7 +15,7 @@ use crate::client::{call_uninitialized_node, connect, membership};
 use crate::cluster::{Node, short_cluster_id};
 use crate::output::{errln, outln, print_json, shell_word};
 use crate::value_parsers::{coordinates, durability, host_port};
-use crate::{Client, ConfigDirectory, Exit, Failure, Output, READ};
+use crate::{Client, ConfigDirectory, Exit, Failure, Output, STATUS};
 
 /// The first peer address of `cluster-cli dev`, and a node's default `peer.listen`.
 const LOCAL_NODES: [&str; 2] = ["127.0.0.1:7001", "127.0.0.1:7000"];
@@ -110,7 +110,7 @@ pub(crate) async fn local_node(explicit: Option<String>, member: Option<&str>) -
     if let Some(node) = explicit {
         return node;
     }
-    let routed = tls::resolver::timeout(READ.deadline, async { source_address(member?).await }).await.ok().flatten();
+    let routed = tls::resolver::timeout(STATUS.deadline, async { source_address(member?).await }).await.ok().flatten();
     let routed = routed.filter(|ip| !ip.is_loopback()).map(|ip| SocketAddr::new(ip, DEFAULT_PEER_PORT).to_string());
     let on_loopback = find_node(LOCAL_NODES, is_uninitialized).await;
     match &routed {
@@ -122,7 +122,7 @@ pub(crate) async fn local_node(explicit: Option<String>, member: Option<&str>) -
 /// This machine's address on the route to an address of `member` that works. Connecting a UDP socket sends nothing.
 async fn source_address(member: &str) -> Option<IpAddr> {
     let addresses = tls::resolver::lookup_authority(member).await.ok()?;
-    let stream = tls::tcp::connect(addresses.clone(), READ.deadline / 2, None).await;
+    let stream = tls::tcp::connect(addresses.clone(), STATUS.deadline / 2, None).await;
     let member = stream.and_then(|stream| stream.peer_addr()).ok().or(addresses.first().copied())?;
     let socket = UdpSocket::bind(if member.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
     socket.connect(member).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
@@ -144,7 +144,7 @@ async fn find_node(candidates: [&str; 2], is_uninitialized: impl AsyncFn(&str) -
 /// `None` if nothing listens at the endpoint.
 async fn is_uninitialized(endpoint: &str) -> Option<bool> {
     let client = connect::connect_plaintext(endpoint).await.ok()?;
-    let status = tls::resolver::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
+    let status = tls::resolver::timeout(STATUS.deadline, client.node_status(NodeStatusRequest {})).await;
     Some(matches!(status, Ok(Ok(status)) if status.node == 0))
 }
 

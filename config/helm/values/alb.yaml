@@ -10,7 +10,7 @@ ingress:
     alb.ingress.kubernetes.io/listen-ports: '[{"HTTPS": 443}]'
     alb.ingress.kubernetes.io/load-balancer-attributes: idle_timeout.timeout_seconds=360,routing.http.preserve_host_header.enabled=true
     alb.ingress.kubernetes.io/target-group-attributes: deregistration_delay.timeout_seconds=70
-    alb.ingress.kubernetes.io/healthcheck-path: /readyz
+    alb.ingress.kubernetes.io/healthcheck-path: /readyz/region
     alb.ingress.kubernetes.io/healthcheck-interval-seconds: "5"
     alb.ingress.kubernetes.io/healthcheck-timeout-seconds: "3"
     alb.ingress.kubernetes.io/healthy-threshold-count: "2"

@@ -14,7 +14,7 @@ service:
     service.beta.kubernetes.io/aws-load-balancer-target-group-attributes: "preserve_client_ip.enabled=true,\
       deregistration_delay.timeout_seconds=160,target_health_state.unhealthy.connection_termination.enabled=false"
     service.beta.kubernetes.io/aws-load-balancer-healthcheck-protocol: https
-    service.beta.kubernetes.io/aws-load-balancer-healthcheck-path: /readyz
+    service.beta.kubernetes.io/aws-load-balancer-healthcheck-path: /readyz/region
     service.beta.kubernetes.io/aws-load-balancer-healthcheck-interval: "5"
     service.beta.kubernetes.io/aws-load-balancer-healthcheck-timeout: "3"
     service.beta.kubernetes.io/aws-load-balancer-healthcheck-healthy-threshold: "2"

@@ -6,7 +6,7 @@ use http::Method;
 use super::error::ApiError;
 
 /// Liveness, readiness and metrics. The node serves them beside the registry.
-pub const HEALTH_PATHS: [&str; 3] = ["/healthz", "/readyz", METRICS_PATH];
+pub const HEALTH_PATHS: [&str; 4] = ["/healthz", "/readyz", "/readyz/region", METRICS_PATH];
 pub const METRICS_PATH: &str = "/metrics";
 
 const READ: &[Method] = &[Method::GET, Method::HEAD];

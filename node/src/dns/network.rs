@@ -100,16 +100,21 @@ async fn check_node(server: &DnsServer, services: &Services, target: &Target, na
         unhealthy: None,
     };
     // A node without a quorum may be the one that is cut off, so it also asks as a client would.
-    let takes_pushes = async {
-        !services.metadata.quorum().has_quorum
-            && !addresses.is_empty()
-            && probes.is_reachable(&member.public_url, name, "/readyz?for=push", addresses, HEALTH_RPC_TIMEOUT).await
+    let is_cut_off = !services.metadata.quorum().has_quorum && !addresses.is_empty();
+    let passes = |path: &'static str, is_needed: bool| async move {
+        is_needed && probes.is_reachable(&member.public_url, name, path, addresses, HEALTH_RPC_TIMEOUT).await
     };
+    // This node then serves no pulls itself, so a member that serves only those is the better answer.
+    let sees_current_node = services.checks.search.borrow().is_some_and(|search| search.has_found);
     let response = query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT);
-    let response = match tokio::join!(response, takes_pushes) {
-        (Some(response), _) => response,
-        (None, true) => return Observation { failure: None, serves_pulls: true, ..unreachable },
-        (None, false) => return unreachable,
+    let takes_pushes = passes("/readyz?for=push", is_cut_off);
+    let response = match tokio::join!(response, takes_pushes, passes("/readyz", is_cut_off && sees_current_node)) {
+        (Some(response), ..) => response,
+        (None, true, _) => return Observation { failure: None, serves_pulls: true, ..unreachable },
+        (None, false, true) => {
+            return Observation { failure: Some(Cause::NoPushes), serves_pulls: true, ..unreachable };
+        }
+        (None, false, false) => return unreachable,
     };
     learn(server, member.id, *region, &response);
     // Scheme and port may have changed since the node joined.

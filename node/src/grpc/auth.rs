@@ -8,7 +8,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use consensus::{CallerIdentity, WatchTopic};
+use consensus::{CallerIdentity, ReadError, WatchTopic};
 use domain::Role;
 use tls::Caller;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::connections::{ConnectionInfo, Connections, Transport};
 use super::errors::refuse;
-use super::roles::{RequiredAccess, is_allowed, required_access};
+use super::roles::{RequiredAccess, is_allowed, needs_current_state, required_access};
 use crate::server::Server;
 
 /// Access can end without a state change, so it is also polled: a removed node keeps access until Raft drops it, and a
@@ -34,7 +34,7 @@ async fn authorize_request(State(server): State<Arc<Server>>, mut request: Reque
         return refuse(Code::Internal, "connection info is missing from the request", "").into_http();
     };
     connection.has_sent_request.store(true, Ordering::Relaxed);
-    match authorize(&server, &connection, request.uri().path()) {
+    match authorize_when_caught_up(&server, &connection, request.uri().path()).await {
         Ok(identity) => {
             if matches!(identity, CallerIdentity::Node(_) | CallerIdentity::Operator { .. }) {
                 connection.is_authenticated.store(true, Ordering::Relaxed);
@@ -45,6 +45,23 @@ async fn authorize_request(State(server): State<Arc<Server>>, mut request: Reque
         }
         Err(status) => status.into_http(),
     }
+}
+
+/// A node that is catching up may not know yet that an operator was added or removed, and would answer from the past.
+async fn authorize_when_caught_up(
+    server: &Server,
+    connection: &ConnectionInfo,
+    path: &str,
+) -> Result<CallerIdentity, Status> {
+    let identity = authorize(server, connection, path);
+    let must_wait = needs_current_state(path) && !matches!(identity, Ok(CallerIdentity::Node(_)));
+    let Some(services) = server.phase.get().services().filter(|_| must_wait) else { return identity };
+    if !services.metadata.is_catching_up() {
+        return identity;
+    }
+    let refusal = |error: ReadError| refuse(Code::Unavailable, error.to_string(), "retry, or use another node");
+    services.metadata.finish_catching_up().await.map_err(refusal)?;
+    authorize(server, connection, path)
 }
 
 /// Identifies the caller, and checks that it may call the method at `path`.

@@ -78,6 +78,14 @@ fn is_open_to_nodes(operation: Operation) -> bool {
     )
 }
 
+/// True for the operations that wait while the node catches up. Those that report on its health do not.
+pub(super) fn needs_current_state(path: &str) -> bool {
+    let Some(method) = path.strip_prefix(ADMIN) else { return false };
+    let is_for_operators =
+        matches!(admin_access(method), Some(RequiredAccess::Operator(_) | RequiredAccess::NodeOr(_)));
+    is_for_operators && !matches!(method, "NodeStatus" | "ClusterStatus" | "LookAround" | "Diagnose" | "DebugInfo")
+}
+
 /// Whether an authenticated caller meets the requirement.
 pub(super) fn is_allowed(identity: &CallerIdentity, required: RequiredAccess) -> bool {
     match (required, identity) {

@@ -163,7 +163,7 @@ fn route_label(path: &str) -> &'static str {
     let mut parts = path.rsplit('/');
     match (parts.next(), parts.next(), parts.next()) {
         (Some("v2"), None, _) => "base",
-        (Some("healthz" | "readyz" | "metrics"), None, _) => "operators",
+        (Some("healthz" | "readyz" | "metrics"), None, _) | (Some("region"), Some("readyz"), None) => "operators",
         _ if !path.starts_with("v2/") => "other",
         (Some("_events"), Some("v2"), None) => "events",
         (Some("_catalog"), Some("v2"), None) => "catalog",
@@ -197,6 +197,7 @@ mod tests {
             ("/v2/a/tags/list", "tags"),
             ("/v2/a/referrers/sha256:00", "referrers"),
             ("/readyz", "operators"),
+            ("/readyz/region", "operators"),
             ("/etc/passwd", "other"),
         ] {
             assert_eq!(route_label(path), kind, "{path}");

@@ -25,7 +25,7 @@ use crate::commands::role::set_role;
 use crate::commands::token::new_secret;
 use crate::output::{outln, print_json};
 use crate::value_parsers::is_dns_label;
-use crate::{Client, Endpoints, Failure, Output, READ, WRITE};
+use crate::{Client, Endpoints, Failure, Output, STATUS, WRITE};
 
 const LETS_ENCRYPT_CAA: &str = "letsencrypt.org";
 const USER: &str = "admin";
@@ -128,7 +128,7 @@ impl Started {
 
     async fn wait_for_quorum(&self) -> Result<Node, Failure> {
         for _ in 0..POLLS_MAX {
-            match node_status(&self.config.endpoint(), READ.deadline).await {
+            match node_status(&self.config.endpoint(), STATUS.deadline).await {
                 Ok(node) if node.quorum_heard => return Ok(node),
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }

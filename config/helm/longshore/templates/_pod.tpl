@@ -66,7 +66,8 @@ containers:
       {{- if $v.dns.enabled }}
       - {name: dns, containerPort: {{ $v.containerPorts.dns }}, protocol: UDP}
       {{- end }}
-    {{- range $probe, $path := dict "startupProbe" "/healthz" "livenessProbe" "/healthz" "readinessProbe" "/readyz" }}
+    {{- /* /readyz fails on all pods of a region that is cut off, which would leave the Service without endpoints. */}}
+    {{- range $probe, $path := dict "startupProbe" "/healthz" "livenessProbe" "/healthz" "readinessProbe" "/readyz/region" }}
     {{ $probe }}:
       httpGet: {path: {{ $path }}, port: metrics}
       {{- with get $v $probe }}{{ toYaml . | nindent 6 }}{{ end }}

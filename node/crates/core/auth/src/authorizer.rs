@@ -133,6 +133,13 @@ impl Authorizer {
                 "this node is still joining and cannot authorize requests yet; use another node"
             }));
         }
+        if !self.registry.finish_catching_up().await {
+            return Err(Error::Unavailable(if self.registry.is_plain_region() {
+                "this region is still catching up with the cluster; retry, or use another region"
+            } else {
+                "this node is still catching up with the cluster; retry, or use another node"
+            }));
+        }
         let access = self.registry.access()?;
         if access.is_login_required
             && let Some(stale_max) = self.stale_max

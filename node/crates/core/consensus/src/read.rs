@@ -1,11 +1,14 @@
 //! Linearizable reads using a read lease or Raft's read index, with a fallback to stale local state for pulls.
+//! A node that is catching up does not fall back: its pulls wait, and then fail.
 //!
 //! A *round* is one read index request, shared by all readers that were waiting when it started.
 
+mod catch_up;
 mod leased;
+mod standing;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use domain::injected::{Bug, is_active};
@@ -18,9 +21,10 @@ use runtime::clock::{self, Instant};
 use runtime::trace::{self, Span, SpanContext, SpanKind};
 use state::scope::ReadScope;
 use state::view::{Freshness, View};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::leased::ReadCounts;
+use self::standing::Tracker;
 use crate::model::{ChannelClass, LeaseMode, OwnMember, ReadConsistency, ReadError};
 use crate::network::calls;
 use crate::network::responses::ReadIndexError;
@@ -46,6 +50,7 @@ pub(crate) struct Waiter {
 pub(crate) struct Reader {
     pub(crate) raft_node: RaftNode,
     fallback: Arc<StaleFallback>,
+    tracker: watch::Sender<Tracker>,
     counts: Arc<ReadCounts>,
     waiters: mpsc::Sender<Waiter>,
 }
@@ -71,7 +76,9 @@ impl RoundScheduler {
 /// Tracks whether pulls are being served from stale local state.
 #[derive(Default)]
 struct StaleFallback {
-    active: tokio::sync::watch::Sender<bool>,
+    active: watch::Sender<bool>,
+    /// The highest read index that a reader has got.
+    newest_index: AtomicU64,
     /// True once this process has caught up with a read index. Until then its state may be older than what it served
     /// before the restart, because the commit index is only persisted with the next entry.
     has_completed_read_index: AtomicBool,
@@ -108,7 +115,8 @@ impl Reader {
     /// Returns the reader and the queue to pass to [`Reader::run_rounds`].
     pub(crate) fn new(raft_node: RaftNode) -> (Self, mpsc::Receiver<Waiter>) {
         let (waiters, waiting) = mpsc::channel(ROUND_WAITERS_MAX);
-        (Reader { raft_node, fallback: Arc::default(), counts: Arc::default(), waiters }, waiting)
+        let tracker = watch::Sender::new(Tracker::new(raft_node.timing(), clock::now()));
+        (Reader { raft_node, fallback: Arc::default(), tracker, counts: Arc::default(), waiters }, waiting)
     }
 
     /// See [`crate::Reads::has_completed_read_index`].
@@ -171,7 +179,7 @@ impl Reader {
             ReadConsistency::Local if self.has_completed_read_index() && !self.raft_node.is_outdated() => {
                 Freshness::Local
             }
-            ReadConsistency::Local | ReadConsistency::Pull => self.confirm_or_fall_back().await,
+            ReadConsistency::Local | ReadConsistency::Pull => self.confirm_or_fall_back().await?,
             ReadConsistency::Linearizable => {
                 self.confirm_within(self.raft_node.timing().failover_wait, true).await?;
                 Freshness::Linearizable
@@ -206,17 +214,24 @@ impl Reader {
         })
     }
 
-    async fn confirm_or_fall_back(&self) -> Freshness {
-        if self.fallback.is_active() {
-            return Freshness::Stale;
-        }
-        match self.confirm_within(self.raft_node.timing().read_wait, false).await {
-            Ok(()) => Freshness::Linearizable,
-            Err(_) => {
-                self.fallback.activate();
-                Freshness::Stale
+    async fn confirm_or_fall_back(&self) -> Result<Freshness, ReadError> {
+        let was_catching_up = self.is_catching_up();
+        if !was_catching_up {
+            if self.fallback.is_active() {
+                return Ok(Freshness::Stale);
+            }
+            if self.confirm_within(self.raft_node.timing().read_wait, false).await.is_ok() {
+                return Ok(Freshness::Linearizable);
+            }
+            if self.fallback.newest_index.load(Ordering::Relaxed) > self.raft_node.applied().0 {
+                self.update(Tracker::record_lag);
             }
         }
+        if was_catching_up || self.is_catching_up() {
+            return Box::pin(self.catch_up()).await;
+        }
+        self.fallback.activate();
+        Ok(Freshness::Stale)
     }
 
     /// Obtains a read index and waits until it is applied, retrying for up to `timeout`. With `fail_fast`, does not
@@ -255,20 +270,27 @@ impl Reader {
 
     /// Obtains one read index and waits until it is applied.
     pub(crate) async fn confirm(&self, deadline: Instant) -> Result<(), String> {
+        let index = self.request_index().await?;
+        self.fallback.newest_index.fetch_max(index.0, Ordering::Relaxed);
+        self.apply_index(index, deadline).await
+    }
+
+    async fn request_index(&self) -> Result<Revision, String> {
         if let Some(outdated) = self.raft_node.outdated()
             && (!outdated.can_catch_up() || self.raft_node.quorum.status().is_leader)
         {
             return Err(self.raft_node.quorum.loss_reason());
         }
-        let index = match self.raft_node.leader_check.single_node_read_index() {
-            Some(index) => index,
-            None => {
-                let (sender, receiver) = oneshot::channel();
-                let waiter = Waiter { reply: sender, span: trace::current() };
-                self.waiters.send(waiter).await.map_err(|_| "this node is stopping".to_owned())?;
-                receiver.await.map_err(|_| "this node is stopping".to_owned())??
-            }
-        };
+        if let Some(index) = self.raft_node.leader_check.single_node_read_index() {
+            return Ok(index);
+        }
+        let (sender, receiver) = oneshot::channel();
+        let waiter = Waiter { reply: sender, span: trace::current() };
+        self.waiters.send(waiter).await.map_err(|_| "this node is stopping".to_owned())?;
+        receiver.await.map_err(|_| "this node is stopping".to_owned())?
+    }
+
+    async fn apply_index(&self, index: Revision, deadline: Instant) -> Result<(), String> {
         if self.raft_node.wait_applied(index, deadline.saturating_duration_since(clock::now())).await {
             self.fallback.has_completed_read_index.store(true, Ordering::Relaxed);
             Ok(())

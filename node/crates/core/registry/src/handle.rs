@@ -229,6 +229,16 @@ impl Handle {
         tokio::time::timeout(limit, caught_up).await.is_ok()
     }
 
+    /// Waits while this node catches up after a restart or an outage. Returns `false` if a request cannot wait longer.
+    pub async fn finish_catching_up(&self) -> bool {
+        let metadata = &self.inner.metadata;
+        !metadata.reads.is_catching_up()
+            || matches!(
+                tokio::time::timeout(metadata.wait_max(), metadata.reads.finish_catching_up()).await,
+                Ok(Ok(()))
+            )
+    }
+
     /// How long this node has been without quorum contact, and so without permission updates. `None` while it has
     /// quorum.
     pub fn time_without_quorum(&self) -> Option<Duration> {

@@ -19,6 +19,7 @@
 //! accounts, activity             accounts, grants and operators; the audit log, events and webhooks
 //! runner                         authorizes, plans and commits a change
 //! monitor, availability_watch    what the node learns about its peers in the background
+//! newest_state                   the state for a backup or an export
 //! readiness, peers               the readiness decision; calls to other nodes
 //! parse, secrets                 arguments; all sealed secrets, and which of them are lost
 //! phase                          the node's lifecycle phase and running services
@@ -42,6 +43,7 @@ pub mod images;
 pub mod local;
 mod members;
 pub mod monitor;
+mod newest_state;
 pub mod operation;
 mod paging;
 pub mod parse;

@@ -1,7 +1,8 @@
 //! Derives the node's readiness, and the reasons for degraded service, from a snapshot of its state.
 //!
 //! A node is ready if it can serve pulls and no sibling has a higher [`ServiceLevel`]. A level never depends on that
-//! comparison, so the best members of a region always stay ready.
+//! comparison, so the best members of a region always stay ready. Other regions count only for a stale node: it is
+//! unready if it can see a current one.
 
 use std::sync::atomic::Ordering;
 
@@ -35,6 +36,12 @@ pub struct HealthSnapshot {
     /// The highest level that a sibling has reported since this node became degraded. For an outdated node, the
     /// members of all regions count.
     pub best_alternative: ServiceLevel,
+    /// A node of any region has recently reported that it is current. Meaningful only while this one is stale.
+    pub sees_current_node: bool,
+    /// Since its start, the node has neither caught up nor found out that it cannot.
+    pub is_catching_up_after_start: bool,
+    /// See [`consensus::Reads::is_far_behind`].
+    pub is_far_behind: bool,
     /// Another member that stores blobs is reachable and can read them.
     pub has_serving_peer: bool,
     /// The cause and the remedy, if the node's state has gone backwards.
@@ -101,6 +108,8 @@ pub struct HealthSnapshot {
 pub enum Traffic {
     /// Pulls, which may be served stale.
     Pull,
+    /// Pulls that have already reached the region. No member is unready in favour of another region.
+    PullInRegion,
     /// Pushes and pulls.
     Push,
 }
@@ -186,6 +195,11 @@ impl HealthSnapshot {
         self.are_pushes_blocked =
             services.checks.are_pushes_blocked.load(Ordering::Relaxed) && services.availability.is_root_blocked();
         self.best_alternative = *services.checks.best_alternative.lock();
+        let search = *services.checks.search.borrow();
+        self.sees_current_node = search.is_some_and(|search| search.has_found);
+        self.is_catching_up_after_start =
+            !services.metadata.has_completed_read_index() && (search.is_none() || services.metadata.is_catching_up());
+        self.is_far_behind = services.metadata.is_far_behind();
         self.outdated = services.metadata.outdated_problem();
         self.upgrade_problem = services.metadata.upgrade_problem();
         self.is_superseded = matches!(
@@ -209,6 +223,8 @@ impl HealthSnapshot {
         } else if self.outdated.is_some() {
             ServiceLevel::OutdatedPulls
         } else if !self.has_quorum() && !self.is_failing_over
+            || self.is_far_behind
+            || self.state_corrupt && self.has_serving_peer
             || self.cannot_call_leader()
             || self.leader_link.is_log_stalled()
             || self.stalled_disk.is_some_and(DiskFault::blocks_writes)
@@ -226,14 +242,28 @@ impl HealthSnapshot {
     /// The level that the node reports to others. It drops as soon as contact with the leader is in doubt, so that
     /// siblings which lose the quorum together do not defer to each other.
     pub fn confirmed_level(&self) -> ServiceLevel {
-        let has_contact = self.has_quorum() && self.leader_link.silent_leader.is_none();
-        if has_contact { self.level() } else { self.level().min(ServiceLevel::StalePulls) }
+        if self.has_contact() { self.level() } else { self.level().min(ServiceLevel::StalePulls) }
     }
 
     /// True if the node is unready in favour of others. A load balancer moves only new connections, so the node closes
     /// the existing ones.
     pub fn should_shed_clients(&self) -> bool {
-        self.is_departing() || self.best_alternative > self.level()
+        self.is_departing() || self.best_alternative > self.level() || self.defers_to_current_node()
+    }
+
+    /// True if the node should look for a current one. That starts before it is stale, so that no time is lost.
+    pub fn may_be_stale(&self) -> bool {
+        !self.has_contact()
+            || self.is_catching_up_after_start
+            || matches!(self.level(), ServiceLevel::OutdatedPulls | ServiceLevel::StalePulls)
+    }
+
+    fn has_contact(&self) -> bool {
+        self.has_quorum() && self.leader_link.silent_leader.is_none()
+    }
+
+    fn defers_to_current_node(&self) -> bool {
+        self.sees_current_node && matches!(self.level(), ServiceLevel::OutdatedPulls | ServiceLevel::StalePulls)
     }
 
     fn is_departing(&self) -> bool {
@@ -278,8 +308,8 @@ impl HealthSnapshot {
         list
     }
 
-    /// A member without quorum stays ready for pulls, unless a sibling does better or its permissions expire. A
-    /// partition therefore does not remove a whole region from DNS or load balancers.
+    /// A member without quorum stays ready for pulls, unless it can see a node that does better or its permissions
+    /// expire. A lost quorum therefore removes no region from DNS or load balancers.
     pub fn readiness(&self, traffic: Traffic) -> Readiness {
         let level = self.level();
         let required = if traffic == Traffic::Push { ServiceLevel::Full } else { self.best_alternative };
@@ -288,6 +318,8 @@ impl HealthSnapshot {
             degraded.push(ProblemCode::RegionLeaving.with(format!("no new clients: the {} is leaving", self.noun())));
         } else if level != ServiceLevel::None && level < self.best_alternative {
             degraded.push(ProblemCode::SiblingPreferred.with("no new clients: another member can serve them better"));
+        } else if self.defers_to_current_node() && traffic != Traffic::PullInRegion {
+            degraded.push(ProblemCode::SiblingPreferred.with("no new clients: another region has current metadata"));
         }
         if self.cordoned {
             // A cordon is not degradation. Clients that still connect are served.
@@ -297,7 +329,8 @@ impl HealthSnapshot {
         let is_blocked = traffic == Traffic::Push && level == ServiceLevel::Full && self.are_pushes_blocked;
         let message = "pushes unavailable: the default policy cannot be met; `cluster-cli status` names the cause";
         degraded.extend(is_blocked.then(|| ProblemCode::PushesBlocked.with(message)));
-        Readiness { ready: level != ServiceLevel::None && level >= required && !is_blocked, degraded }
+        let is_behind = traffic != Traffic::PullInRegion && (self.is_far_behind || self.defers_to_current_node());
+        Readiness { ready: level != ServiceLevel::None && level >= required && !is_blocked && !is_behind, degraded }
     }
 
     /// Why the cluster cannot accept writes, or `None` if it can. `majority_up` is whether a majority of voters just
@@ -337,6 +370,8 @@ impl HealthSnapshot {
             "this node is cut off from its region's other members, which have a quorum; check its peer port"
         } else if self.is_cut_off_from_leader {
             "the link between this node and the leader is broken"
+        } else if self.sees_current_node {
+            "this node is cut off from a majority that has a quorum; check its peer port"
         } else if self.has_named_members {
             "a majority of the voting nodes is unreachable"
         } else {
@@ -397,8 +432,13 @@ impl HealthSnapshot {
             (Lifecycle::Member, Some(MemberState::Backfilling)) => ProblemCode::RegionBackfilling.with(format!(
                 "not ready: the {noun} is backfilling (pulls work, and fetch missing blobs from other {noun}s)"
             )),
+            (Lifecycle::Member, Some(_)) if self.is_catching_up_after_start => self.catching_up(),
             (Lifecycle::Member, Some(MemberState::Ready | MemberState::Leaving)) => return None,
         })
+    }
+
+    fn catching_up(&self) -> Problem {
+        ProblemCode::CatchingUp.with(format!("not ready: the {} is catching up with the cluster", self.noun()))
     }
 
     fn push_blockers(&self) -> Vec<Problem> {
@@ -422,6 +462,9 @@ impl HealthSnapshot {
         }
         if self.member == Some(MemberState::Leaving) {
             list.push(ProblemCode::RegionLeaving.with(format!("pushes unavailable: the {} is leaving", self.noun())));
+        }
+        if self.is_far_behind && self.pull_blocker().is_none() {
+            list.push(self.catching_up());
         }
         if self.raft_stopped {
             let message = format!(

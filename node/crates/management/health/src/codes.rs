@@ -69,6 +69,8 @@ problem_codes! {
             "No node has joined" => "Join a node to the region: see `cluster-cli join --help`.";
         NodeStarting = "node_starting": "The node is starting its services.",
             "Starting" => "Wait. If this lasts, read the node's log.";
+        CatchingUp = "catching_up": "The node is applying the changes that it has missed. Requests wait for it.",
+            "Catching up" => "Wait. If its revision does not advance, run `cluster-cli doctor`.";
         NodeDraining = "node_draining": "The node is shutting down.",
             "Shutting down" => "Start the node again after it has stopped.";
         NodeRemoved = "node_removed": "The node was removed from the cluster, or replaced.",
@@ -81,7 +83,7 @@ problem_codes! {
             "Leaving" => "Keep the node running until `cluster-cli leave` returns.";
         RegionCordoned = "region_cordoned": "An operator cordoned the region. Only `/readyz` lists this.",
             "Cordoned" => "Uncordon the region after its maintenance.";
-        SiblingPreferred = "sibling_preferred": "Another member serves clients better. Only `/readyz` lists this.",
+        SiblingPreferred = "sibling_preferred": "Another member or region serves better. Only `/readyz` lists this.",
             "Clients use another member" => "Repair this node's other problems.";
         ScaledBelowMembers = "scaled_below_members": "There are fewer pods than members. With a quorum, a warning.",
             "Fewer pods than members" => "Raise `replicas` again, and remove the members first.";

@@ -61,6 +61,7 @@ pub fn describe_blocker(code: &str) -> Option<&'static str> {
         "storage_full" => "is full",
         "no_quorum" | "leader_unreachable" => "is cut off",
         "log_stalled" => "has a stalled log",
+        "catching_up" => "is catching up",
         "upgrade_incomplete" => "is waiting for the upgrade of other nodes",
         "certificate_invalid" => "has no valid certificate",
         "no_state_majority" | "state_corrupt" | "state_diverged" | "state_outdated" => "has faulty metadata",

@@ -125,6 +125,23 @@ impl Reads {
         self.reader.has_completed_read_index()
     }
 
+    /// True while the node may lack committed writes, and expects to have them soon: after a start or a pause, after
+    /// it has regained the quorum, and while its log lags. It is false on a node that is stale for good reason.
+    pub fn is_catching_up(&self) -> bool {
+        self.reader.is_catching_up()
+    }
+
+    /// True if the node has been catching up for longer than a round trip explains.
+    pub fn is_far_behind(&self) -> bool {
+        self.reader.is_far_behind()
+    }
+
+    /// Call this before a decision that rests on the local state alone, such as a permission check. Returns at once
+    /// unless the node [is catching up](Self::is_catching_up), and fails if that takes too long.
+    pub async fn finish_catching_up(&self) -> Result<(), ReadError> {
+        if self.is_catching_up() { self.view(ReadConsistency::Pull, None).await.map(drop) } else { Ok(()) }
+    }
+
     /// The last index purged from the Raft log, or 0. A peer that is further behind needs a snapshot.
     pub fn log_purged(&self) -> Revision {
         Revision(self.reader.raft_node.log.purged().unwrap_or(0))

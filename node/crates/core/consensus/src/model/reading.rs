@@ -5,7 +5,8 @@ use state::view;
 /// How fresh a read must be. See `docs/internals/consistency.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// Linearizable, but falls back to local state marked `Stale` after `reads.strict_wait_max`. For successful pulls.
+    /// Linearizable, but falls back to local state marked `Stale` after `reads.strict_wait_max`, unless the node is
+    /// catching up. For successful pulls.
     Pull,
     /// Linearizable or an error. Waits through a failover. For "not found" responses, uploads and reads with a push
     /// scope.

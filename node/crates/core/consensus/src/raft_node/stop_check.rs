@@ -1,6 +1,6 @@
 //! Delays the stop of a voter until the other voters form a majority.
 //!
-//! A restarted sibling passes `/readyz` before it can vote, so an orchestrator may stop the next one too early. A voter
+//! A restarted sibling can pass `/readyz` without a quorum, so an orchestrator may stop the next one too early. A voter
 //! announces its stop before it polls the others. Of two that stop together, at least one therefore sees the other.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,13 @@ use std::pin::Pin;
 
 use boxed::boxed;
 use bytes::Bytes;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use futures_util::{Stream, stream};
+use state::view::Freshness;
 
 use crate::activity::audit::record_action;
 use crate::types::{BackupPart, BackupRequest};
-use crate::{Error, Services, secrets};
+use crate::{Error, Services, newest_state, secrets};
 
 pub type BackupStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Send>>;
 
@@ -20,11 +21,9 @@ fn from_io(error: &std::io::Error) -> Error {
 #[boxed]
 pub async fn backup(services: &Services, origin: Origin, request: BackupRequest) -> Result<BackupStream, Error> {
     let BackupRequest { with_keys } = request;
+    let is_newest = newest_state::view(services).await?.freshness() == Freshness::Linearizable;
     // A backup exposes all metadata, so write the audit record before sending any data.
     record_action(services, origin, "metadata.backup", if with_keys { "* with keys" } else { "*" }.to_owned()).await;
-    // A linearizable read ensures that the backup has every acknowledged write. Without quorum, back up the local
-    // state.
-    let is_newest = services.metadata.view(ReadConsistency::Linearizable, None).await.is_ok();
     let backup = services.metadata.back_up().await.map_err(|error| from_io(&error))?;
     // Read the keys after the state. A key is added before it seals anything, so none can be missing.
     let cluster_keys = if with_keys { cluster_keys(services)? } else { Vec::new() };

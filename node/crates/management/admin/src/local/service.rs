@@ -3,6 +3,8 @@
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
+use runtime::clock::Instant;
+use tokio::sync::watch;
 
 /// Ordered from worst to best. Nodes exchange the names of the variants, so never rename one.
 #[derive(Clone, Copy, Debug, Default, derive_more::Display, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,14 +23,28 @@ pub enum ServiceLevel {
 }
 
 impl ServiceLevel {
+    /// True if the node's answers include every acknowledged write.
+    pub fn is_current(self) -> bool {
+        self > Self::StalePulls
+    }
+
     pub fn parse(name: &str) -> Option<Self> {
         let all = [Self::None, Self::OutdatedPulls, Self::StalePulls, Self::RemotePulls, Self::Pulls, Self::Full];
         all.into_iter().find(|level| level.to_string() == name)
     }
 }
 
+/// The result of looking for a node, in any region, that is current while this one may be stale.
+#[derive(Clone, Copy, Debug)]
+pub struct Search {
+    pub started: Instant,
+    pub has_found: bool,
+}
+
 #[derive(Default)]
 pub struct ServiceChecks {
+    /// `None` until the first search has ended.
+    pub search: watch::Sender<Option<Search>>,
     /// The volume with the Raft log and the state.
     pub data_volume: blobs::VolumeProbe,
     /// See [`crate::readiness::HealthSnapshot::best_alternative`].

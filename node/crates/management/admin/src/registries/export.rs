@@ -15,7 +15,7 @@ mod tar;
 use std::sync::Arc;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use futures_util::stream::{self, BoxStream};
 use runtime::TaskKind;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -71,9 +71,7 @@ async fn plan(services: &Services, options: &Arc<Options>) -> Result<(Plan, Owne
         let message = format!("this node is already serving {RUNNING_MAX} exports");
         Error::new(ErrorKind::ResourceExhausted, message, "wait for one to end, or use another region")
     })?;
-    // Without quorum, an export of the local state may be the only way to rescue the images.
-    let view = services.metadata.view(ReadConsistency::Linearizable, None).await;
-    let view = view.or_else(|_| services.metadata.local_view())?;
+    let view = crate::newest_state::view(services).await?;
     let (options, directory) = (Arc::clone(options), services.exports.directory.clone());
     runtime::spawn_blocking(move || Ok((Plan::build(&view, &options, &directory)?, slot))).await?
 }

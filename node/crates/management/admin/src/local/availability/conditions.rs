@@ -67,6 +67,7 @@ fn write_fault(code: &str) -> Option<&'static str> {
         "bucket_unwritable" => Some("cannot write to its bucket"),
         "disk_fault" | "raft_stopped" => Some("has a failing disk"),
         "log_stalled" => Some("has a stalled log"),
+        "catching_up" => Some("is catching up"),
         "leader_unreachable" | "no_quorum" => Some("is cut off"),
         "store_not_registered" => Some("is starting"),
         _ => read_fault(code),
