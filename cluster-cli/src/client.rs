@@ -10,6 +10,7 @@ mod plaintext;
 pub(crate) mod registry;
 pub(crate) mod required_role;
 pub(crate) mod secrets;
+pub(crate) mod unapplied;
 pub(crate) mod wire;
 
 use std::cell::Cell;
@@ -146,6 +147,7 @@ impl Endpoints {
                                 }
                                 _ => {}
                             }
+                            unapplied::record(client.change());
                             if let Some(identity) = authenticated.as_ref().filter(|_| options.is_write) {
                                 // The write may change the membership. Refresh the stored copy so that later commands
                                 // still recognize the nodes.

@@ -44,7 +44,7 @@ fn run() -> Result<(), Failure> {
     let result = runtime.block_on(commands::run(arguments.command, || cli::definition("")));
     // Do not wait for a task that may still be blocked on stdin.
     runtime.shutdown_background();
-    result
+    client::unapplied::report(result)
 }
 
 fn main() -> ExitCode {

@@ -38,13 +38,14 @@ const OPENAPI_MESSAGES: [&str; 13] = [
     "RollbackTagResponse",
 ];
 /// Response messages that appear in the OpenAPI document, with their names there. Their schemas allow unknown fields.
-const OPENAPI_NAMES: [(&str, &str); 7] = [
+const OPENAPI_NAMES: [(&str, &str); 8] = [
     ("AvailabilityStatus", "Availability"),
     ("Namespace", "Namespace"),
     ("NamespaceSummary", "NamespaceSummary"),
     ("Link", "PeerLink"),
     ("Problem", "NodeProblem"),
     ("Scrub", "ScrubProgress"),
+    ("Unapplied", "Unapplied"),
     ("WebhookAttempt", "Delivery"),
 ];
 

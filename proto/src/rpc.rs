@@ -110,6 +110,8 @@ impl AdminClient {
             };
             if let Ok(ChangeReport { change: Some(change) }) = decode(response.clone()) {
                 client.change.get_or_init(|| change);
+            } else if let Ok(crate::admin::UnappliedReport { unapplied: Some(unapplied) }) = decode(response.clone()) {
+                client.change.get_or_init(|| Change { unapplied: Some(unapplied), ..Change::default() });
             }
             Ok(response)
         })

@@ -1,4 +1,5 @@
-//! `wait`: blocks until an image is replicated or scanned, a region or member is ready, or a backlog is empty.
+//! `wait`: blocks until an image is replicated or scanned, a region or member is ready, a backlog is empty, or every
+//! region has applied a change.
 
 use std::cell::RefCell;
 use std::ops::ControlFlow;
@@ -9,7 +10,7 @@ use domain::{MemberName, RegionName};
 use health::images::ImageState;
 use health::problems::{PUSHES_BLOCKED, availability_problems};
 use itertools::Itertools as _;
-use proto::admin::{ImageInRegion, ImageStatusResponse, ShowScanResponse};
+use proto::admin::{ImageInRegion, ImageStatusResponse, ListUnappliedRequest, ShowScanResponse};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, MemberEntry, RegionState};
@@ -40,6 +41,8 @@ pub(crate) enum Condition {
     Ready(Scope),
     /// The replication backlog is empty on every member of the scope or, if `None`, in all regions.
     Synced(Option<Scope>),
+    /// Every member has applied this revision.
+    Applied(u64),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -51,14 +54,15 @@ Examples:
   cluster-cli wait --for ready=tokyo --timeout 2h          until tokyo is in full service
   cluster-cli wait --for ready=paris --member paris-2      until this member is
   cluster-cli wait --for synced                            until no region has a replication backlog
+  cluster-cli wait --for applied=5210                      until every region has applied this revision
 
 A region is complete or ready as soon as one of its members is. It is synced once all of them are.
 An image that cannot be pulled is not complete, and a region with lost blobs is not synced.
 A scan that has found vulnerabilities counts as done. Exits with code 3 on timeout, and with 4 if the image cannot be
 fully scanned.")]
 pub(crate) struct Wait {
-    /// Condition to wait for: complete=REPOSITORY:TAG[@REGION], scanned=REPOSITORY:TAG, ready=REGION or
-    /// synced[=REGION]
+    /// Condition to wait for: complete=REPOSITORY:TAG[@REGION], scanned=REPOSITORY:TAG, ready=REGION,
+    /// synced[=REGION] or applied=REVISION
     #[arg(long = "for", value_name = "CONDITION", value_parser = condition)]
     condition: Condition,
     /// With ready=REGION or synced=REGION, wait for this member of the region
@@ -86,8 +90,16 @@ fn condition(text: &str) -> Result<Condition, String> {
         ("scanned", Some(rest)) => image(rest).map(Condition::Scanned),
         ("ready", Some(region)) => whole(region).map(Condition::Ready),
         ("synced", region) => Ok(Condition::Synced(region.map(whole).transpose()?)),
-        _ => Err("expected complete=REPOSITORY:TAG[@REGION], scanned=REPOSITORY:TAG, ready=REGION or synced[=REGION]"
-            .to_owned()),
+        ("applied", Some(revision)) => revision
+            .replace(',', "")
+            .parse()
+            .map(Condition::Applied)
+            .map_err(|_| "expected a revision number".to_owned()),
+        _ => {
+            Err("expected complete=REPOSITORY:TAG[@REGION], scanned=REPOSITORY:TAG, ready=REGION, synced[=REGION] or \
+                  applied=REVISION"
+                .to_owned())
+        }
     }
 }
 
@@ -97,7 +109,7 @@ fn with_member(mut condition: Condition, member: Option<MemberName>) -> Result<C
         _ if member.is_some() => {
             return Err(Failure::usage("--member needs a region", "use --for ready=REGION or --for synced=REGION"));
         }
-        Condition::Complete(..) | Condition::Scanned(_) | Condition::Synced(None) => {}
+        Condition::Complete(..) | Condition::Scanned(_) | Condition::Synced(None) | Condition::Applied(_) => {}
     }
     Ok(condition)
 }
@@ -162,8 +174,9 @@ async fn poll(
 ) -> Result<String, Failure> {
     let started = Instant::now();
     let mut deadline = Deadline { timeout_ms: timeout, since: started, arrived_bytes: 0 };
-    // An image has been pushed, so its cluster exists. For the other conditions, it may still be starting.
-    let mut expects_answer = matches!(condition, Condition::Complete(..) | Condition::Scanned(_));
+    // After a push or a change, the cluster exists. For the other conditions, it may still be starting.
+    let mut expects_answer =
+        matches!(condition, Condition::Complete(..) | Condition::Scanned(_) | Condition::Applied(_));
     loop {
         let reason = match check_condition(endpoints, condition, &mut deadline).await {
             Ok(ControlFlow::Break(message)) => return Ok(message),
@@ -202,6 +215,7 @@ fn success_message(condition: &Condition) -> String {
         Condition::Ready(scope) => format!("{scope} is ready"),
         Condition::Synced(Some(scope)) => format!("{scope} is in sync"),
         Condition::Synced(None) => "all regions are in sync".to_owned(),
+        Condition::Applied(revision) => format!("every region has applied revision {revision}"),
     }
 }
 
@@ -233,6 +247,11 @@ async fn check_condition(
         }
         Condition::Ready(scope) => check_ready(&endpoints.cluster().await?, scope)?,
         Condition::Synced(scope) => check_synced(&endpoints.cluster().await?, scope.as_ref())?,
+        Condition::Applied(revision) => {
+            let request = ListUnappliedRequest { revision: *revision };
+            let unapplied = endpoints.call(QUERY, &request, Client::list_unapplied).await?.unapplied;
+            unapplied.map(|unapplied| format!("revision {revision} is not applied in {}", unapplied.members.join(", ")))
+        }
     };
     Ok(unmet.map_or_else(|| ControlFlow::Break(success_message(condition)), ControlFlow::Continue))
 }

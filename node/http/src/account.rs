@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::accounts::access::grants;
+use admin::revocation::Recipients;
 use auth::account::{self, AccountChange, GrantEntry, User};
 use axum::body::Body;
 use axum::response::IntoResponse as _;
@@ -49,25 +50,45 @@ pub(super) async fn serve(
     let permit = shared.limits.pools().acquire(&parts.method, holder, Priority::New, Duration::ZERO).await?;
     let address = parts.extensions.get::<RequestSource>().map(|source| source.address.to_string()).unwrap_or_default();
     let change = || shared.authorizer.begin_change(&user, address).map_err(to_api_error);
+    if matches!(resource, AccountResource::Overview) {
+        return Ok(hold_permit(permit, show(shared, parts, &user)?));
+    }
+    let mut change = change()?;
+    let metadata = shared.registry.metadata().consensus();
+    let before = metadata.local_view().map_err(|error| ApiError::internal(&error))?;
     let response = match resource {
-        AccountResource::Overview => Ok(hold_permit(permit, show(shared, parts, &user)?)),
-        AccountResource::Grants => set_grant(shared, &user, change()?, parse_body(&text)?).await,
         AccountResource::Robot(robot) if parts.method == Method::DELETE => {
-            change()?.remove_robot(&robot).await.map(no_content)
+            change.remove_robot(&robot).await.map(no_content)
         }
         AccountResource::Robot(robot) => {
-            let (change, RobotRequest { ttl_s }) = (change()?, parse_body(&text)?);
+            let RobotRequest { ttl_s } = parse_body(&text)?;
             change.set_robot(&robot, ttl_s).await.map(|robot| uncached_json(&robot))
         }
+        AccountResource::Overview | AccountResource::Grants => {
+            set_grant(shared, &user, &mut change, parse_body(&text)?).await
+        }
     };
-    response.map_err(to_api_error)
+    let mut response = response.map_err(to_api_error)?;
+    if let Some((command, revision)) = change.applied
+        && let Ok(recipients) = Recipients::of(&[command], &before)
+        && let Some(unapplied) = recipients.confirm(&metadata, revision.0).await
+    {
+        add_warning(&mut response, &format!("{}; confirm it with `{}`", unapplied.message, unapplied.command));
+    }
+    Ok(response)
+}
+
+fn add_warning(response: &mut Response<Body>, text: &str) {
+    if let Ok(value) = HeaderValue::try_from(format!("299 - \"{}\"", text.escape_default())) {
+        response.headers_mut().append(header::WARNING, value);
+    }
 }
 
 /// The response has no body, so an admin of the prefix gets the warnings as headers.
 async fn set_grant(
     shared: &HttpState,
     user: &User,
-    change: AccountChange<'_>,
+    change: &mut AccountChange<'_>,
     entry: GrantEntry,
 ) -> Result<Response<Body>, auth::Error> {
     let access = shared.registry.access()?;
@@ -82,10 +103,7 @@ async fn set_grant(
     }
     let mut response = no_content(change.set_grant(entry).await?);
     for warning in warnings {
-        let value = format!("299 - \"{}\"", warning.text.escape_default());
-        if let Ok(value) = HeaderValue::try_from(value) {
-            response.headers_mut().append(header::WARNING, value);
-        }
+        add_warning(&mut response, &warning.text);
     }
     Ok(response)
 }

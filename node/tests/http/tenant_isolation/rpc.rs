@@ -20,7 +20,7 @@ const QUERIES: &[(&str, &str)] = &[
     // A role is no permission to pull. The image has no SBOM.
     ("hhhhnn", "ReadScanSbom"),
     ("nnnnnn", "Export"),
-    ("nyyyyy", "ShowAccess ListNamespaces ListReporters"),
+    ("nyyyyy", "ShowAccess ListNamespaces ListReporters ListUnapplied"),
     ("nynyyy", "ShowPolicies ShowWebhooks ListApprovedIssuers ListForeignSettings Audit"),
     ("nnnyyy", "ShowNamespace PreviewChange"),
     ("nnnyny", "CheckSetting"),

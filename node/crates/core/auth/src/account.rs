@@ -8,7 +8,7 @@ use domain::Revision;
 use registry::{Handle, WriteFault, permissions};
 use serde::{Deserialize, Serialize};
 use state::access::AccessControl;
-use state::command::{AuthChange, SetPrincipal};
+use state::command::{AuthChange, Command, SetPrincipal};
 use state::rows::{Actions, Grant, Principal};
 
 use crate::authorizer::{Authorizer, PUSH};
@@ -132,7 +132,9 @@ impl Authorizer {
     /// Counts one change against the user's rate limit. `address` is recorded in the audit log.
     pub fn begin_change<'a>(&'a self, user: &'a User, address: String) -> Result<AccountChange<'a>, Error> {
         let is_allowed = self.change_limiter.try_acquire(user.name().to_owned());
-        is_allowed.then_some(AccountChange { registry: &self.registry, user, address }).ok_or(Error::TooManyChanges)
+        is_allowed
+            .then_some(AccountChange { registry: &self.registry, user, address, applied: None })
+            .ok_or(Error::TooManyChanges)
     }
 }
 
@@ -141,11 +143,13 @@ pub struct AccountChange<'a> {
     registry: &'a Handle,
     user: &'a User,
     address: String,
+    /// The change and its revision, once it is made.
+    pub applied: Option<(Command, Revision)>,
 }
 
 impl AccountChange<'_> {
     #[boxed]
-    pub async fn set_grant(&self, entry: GrantEntry) -> Result<Revision, Error> {
+    pub async fn set_grant(&mut self, entry: GrantEntry) -> Result<Revision, Error> {
         let grant = Some(entry.parse()?).filter(|grant| !grant.actions.is_empty());
         let change = AuthChange::Grant { prefix: entry.below, grantee: entry.to, grant };
         self.propose(change).await.map_err(|error| match error {
@@ -156,7 +160,7 @@ impl AccountChange<'_> {
 
     /// Creates a robot, or replaces its secret.
     #[boxed]
-    pub async fn set_robot(&self, robot: &str, ttl_s: Option<u64>) -> Result<Robot, Error> {
+    pub async fn set_robot(&mut self, robot: &str, ttl_s: Option<u64>) -> Result<Robot, Error> {
         let name = format!("{}+{robot}", self.user.name());
         let ttl_s = ttl_s.unwrap_or(ROBOT_TTL_S);
         if !(1..=ROBOT_TTL_S_MAX).contains(&ttl_s) {
@@ -171,16 +175,18 @@ impl AccountChange<'_> {
     }
 
     #[boxed]
-    pub async fn remove_robot(&self, robot: &str) -> Result<Revision, Error> {
+    pub async fn remove_robot(&mut self, robot: &str) -> Result<Revision, Error> {
         let name = format!("{}+{robot}", self.user.name());
         self.propose(AuthChange::RemovePrincipal { name }).await
     }
 
-    async fn propose(&self, change: AuthChange) -> Result<Revision, Error> {
+    async fn propose(&mut self, change: AuthChange) -> Result<Revision, Error> {
         let client = self.user.client();
         let origin =
             Origin { address: self.address.clone(), generation: client.generation(), ..Origin::new(client.actor()) };
-        self.registry.metadata().change_permissions(origin, change).await.map_err(|error| match error {
+        let result = self.registry.metadata().change_permissions(origin, change.clone()).await;
+        self.applied = result.as_ref().ok().map(|revision| (Command::Auth(change), *revision));
+        result.map_err(|error| match error {
             permissions::Error::Invalid(_) => Error::InvalidRequest(error.to_string()),
             permissions::Error::LimitReached { .. } => Error::Denied(error.to_string()),
             permissions::Error::Fault(fault) => fault.into(),

@@ -19,7 +19,7 @@
 //! accounts, activity             accounts, grants and operators; the audit log, events and webhooks
 //! runner                         authorizes, plans and commits a change
 //! monitor, availability_watch    what the node learns about its peers in the background
-//! newest_state                   the state for a backup or an export
+//! newest_state, revocation       the state for a backup or an export; confirming that access is taken away
 //! readiness, peers               the readiness decision; calls to other nodes
 //! parse, secrets                 arguments; all sealed secrets, and which of them are lost
 //! phase                          the node's lifecycle phase and running services
@@ -54,6 +54,7 @@ pub mod readiness;
 pub mod registries;
 mod replica_scan;
 pub mod resources;
+pub mod revocation;
 pub mod rpc;
 pub mod runner;
 pub mod secrets;

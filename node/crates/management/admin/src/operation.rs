@@ -35,7 +35,7 @@ operations! {
     // The runner also checks the role of the change itself.
     View: DryRun;
     // Status and diagnostics.
-    View: NodeStatus, ClusterStatus, Diagnose, Comparison;
+    View: NodeStatus, ClusterStatus, Diagnose, Comparison, ListUnapplied;
     Operate: DebugInfo, Reload, Sync, Verify;
     // Regions and consensus.
     Operate: Cordon, Pause, CallOffLeave, TransferLeader, SetConsensus;

@@ -41,7 +41,14 @@ pub(crate) async fn poll_peers(services: &Services) -> Result<Vec<NodeStatusResp
 /// Asks another node for its status, with a deadline.
 #[boxed]
 pub async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusResponse, String> {
-    let Some(channel) = services.metadata.channel(node, ChannelClass::Forward) else {
+    request_node_status(&services.metadata, node).await
+}
+
+pub(crate) async fn request_node_status(
+    metadata: &consensus::Handle,
+    node: NodeId,
+) -> Result<NodeStatusResponse, String> {
+    let Some(channel) = metadata.channel(node, ChannelClass::Forward) else {
         return Err("its address is unknown".to_owned());
     };
     let response =

@@ -118,6 +118,8 @@ queries! {
 
     ShowAccess(ShowAccessRequest) for Account => context.blocking(|caller| scoped::accounts(caller, request)).await;
     ListApprovedIssuers(ListApprovedIssuersRequest) for RoleOrTeam => Ok(scoped::issuers(&context));
+    ListUnapplied(ListUnappliedRequest) for AccountOrOpen =>
+        crate::revocation::list_unapplied(context.services(), request).await;
     ListRoles(ListRolesRequest) for Role => roles::show(context.services());
     ListRateLimits(ListRateLimitsRequest) for Role => rate_limits::list(context.services(), request);
     ListSsoIssuers(ListSsoIssuersRequest) for Role => sso::show(context.services());

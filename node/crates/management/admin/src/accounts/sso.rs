@@ -20,7 +20,7 @@ use crate::types::{
     AddSsoIssuerRequest, ChangeSsoRequest, ChangeSsoResponse, LinkSsoUserRequest, ListSsoIssuersResponse, SsoClaim,
     SsoGroupMapping, SsoIssuer, SsoLogin,
 };
-use crate::{Error, Services};
+use crate::{Error, Services, revocation};
 
 const DAY_MS: u64 = 86_400_000;
 const TEXT_BYTES_MAX: usize = 255;
@@ -49,11 +49,11 @@ pub async fn change(
         Change::Unlink(name) => IdentityChange::Unlink { name },
         Change::LogOut(name) => IdentityChange::LogOut { name },
     };
-    match services.change_auth(origin, AuthChange::Identity(change)).await {
+    match revocation::change_auth(services, origin, AuthChange::Identity(change)).await {
         Err(error) if error == Refusal::Invalid(InvalidCommand::UnknownPrincipal).into() => {
             Err(Error::invalid("no user of that name logs in through single sign-on", "run `cluster-cli user list`"))
         }
-        revision => Ok(ChangeSsoResponse { revision: revision?, ..ChangeSsoResponse::default() }),
+        result => result.map(|(revision, unapplied)| ChangeSsoResponse { revision, unapplied, ..Default::default() }),
     }
 }
 
@@ -88,9 +88,9 @@ async fn add(
     }
     warnings.extend(check_issuer(verifier, &row, &settings).await);
     let change = AuthChange::Identity(IdentityChange::SetIssuer { name, issuer: row });
-    let revision = services.change_auth(origin, change).await?;
+    let (revision, unapplied) = revocation::change_auth(services, origin, change).await?;
     let redirect_uris = registry_urls(services)?.iter().map(|url| format!("{url}{CALLBACK_PATH}")).collect();
-    Ok(ChangeSsoResponse { revision, warnings, redirect_uris })
+    Ok(ChangeSsoResponse { revision, warnings, redirect_uris, unapplied })
 }
 
 fn check_text(what: &str, text: &str) -> Result<(), Error> {

@@ -20,7 +20,7 @@ use crate::types::{
     RemoveOperatorResponse, RevokeTokenRequest, RevokeTokenResponse, RotateSecretsResponse, ShowTrustResponse,
     TrustAnchors,
 };
-use crate::{Error, ErrorKind, Services};
+use crate::{Error, ErrorKind, Services, revocation};
 
 /// Lifetime of an operator's OIDC login, in cluster time. Covers a working day.
 const SESSION_MS: u64 = 12 * 3_600_000;
@@ -107,8 +107,9 @@ pub async fn revoke_token(
         (None, _) => return Err(Error::invalid(format!("there is no token `{id}`"), hint)),
         (Some(_), Some(_)) => return Err(Error::invalid(format!("several token ids start with `{id}`"), hint)),
     };
-    let revision = services.change_auth(origin, AuthChange::RevokeToken { token: token_id }).await?;
-    Ok(RevokeTokenResponse { revision })
+    let change = AuthChange::RevokeToken { token: token_id };
+    let (revision, unapplied) = revocation::change_auth(services, origin, change).await?;
+    Ok(RevokeTokenResponse { revision, unapplied })
 }
 
 /// Registers the caller's key as an operator, using an enrollment token or an OIDC login.
@@ -196,8 +197,8 @@ pub async fn bind_oidc(
     let malformed = || Error::invalid("the login token id must be 32 bytes long", VERSION_HINT);
     let secret_hash = InvitationId::from_slice(&secret_hash).ok_or_else(malformed)?;
     let change = AuthChange::BindOidc { name, role: parse_role(&role)?, oidc_config: credential, secret_hash };
-    let revision = services.change_auth(origin, change).await?;
-    Ok(BindOidcResponse { revision, authority: keys.anchor().key_id().as_bytes().to_vec().into() })
+    let (revision, unapplied) = revocation::change_auth(services, origin, change).await?;
+    Ok(BindOidcResponse { revision, unapplied, authority: keys.anchor().key_id().as_bytes().to_vec().into() })
 }
 
 /// The CA certificate and node keys with which clients verify this cluster, and the peer addresses.
@@ -235,8 +236,8 @@ pub async fn remove_operator(
     request: RemoveOperatorRequest,
 ) -> Result<RemoveOperatorResponse, Error> {
     let RemoveOperatorRequest { name } = request;
-    let revision = services.change_auth(origin, AuthChange::RemoveOperator { name }).await?;
-    Ok(RemoveOperatorResponse { revision })
+    let (revision, unapplied) = revocation::change_auth(services, origin, AuthChange::RemoveOperator { name }).await?;
+    Ok(RemoveOperatorResponse { revision, unapplied })
 }
 
 /// Lists operators, OIDC role bindings and unexpired tokens.
@@ -282,7 +283,8 @@ pub fn show(services: &Services) -> Result<ShowTrustResponse, Error> {
 /// Rotates the CA, the cluster key and the token signing secret.
 #[boxed]
 pub async fn rotate_secrets(services: &Services, origin: Origin) -> Result<RotateSecretsResponse, Error> {
-    Ok(RotateSecretsResponse { revision: services.change_auth(origin, AuthChange::RotateSecrets).await? })
+    let (revision, unapplied) = revocation::change_auth(services, origin, AuthChange::RotateSecrets).await?;
+    Ok(RotateSecretsResponse { revision, unapplied })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
-use crate::types::WarningCode;
+use crate::types::{Unapplied, WarningCode};
 
 /// What a request did or, in a dry run, would do.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
@@ -34,6 +34,9 @@ pub struct Change<T = ()> {
     pub revision: Option<u64>,
     /// The resource's version after the request. Null if it does not exist or has no versions.
     pub etag: Option<String>,
+    /// Present if the change takes access away, and has not reached every region. It is made nevertheless.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unapplied: Option<Unapplied>,
     pub result: T,
 }
 
@@ -133,7 +136,20 @@ impl<T> Change<T> {
             dry_run, changed, created, summary, details, warnings, deletions, command, revision, etag, ..
         } = self;
         let result = convert(self.result);
-        Change { dry_run, changed, created, summary, details, warnings, deletions, command, revision, etag, result }
+        Change {
+            dry_run,
+            changed,
+            created,
+            summary,
+            details,
+            warnings,
+            deletions,
+            command,
+            revision,
+            etag,
+            unapplied: self.unapplied,
+            result,
+        }
     }
 
     /// Reports this change and a later one of the same request together.
@@ -149,7 +165,13 @@ impl<T> Change<T> {
         }
         self.details.extend(next.details);
         self.warnings.extend(next.warnings);
-        Change { changed: true, revision: next.revision, etag: next.etag, ..self }
+        Change {
+            changed: true,
+            revision: next.revision,
+            etag: next.etag,
+            unapplied: next.unapplied.or(self.unapplied),
+            ..self
+        }
     }
 
     pub fn warn(&mut self, code: WarningCode, texts: impl IntoIterator<Item: Into<String>>) {
@@ -166,6 +188,7 @@ impl<T> Change<T> {
             details: self.details.iter().map(Detail::to_string).collect(),
             warnings: self.warnings.iter().map(warning).collect(),
             deletions: self.deletions.clone(),
+            unapplied: self.unapplied.clone(),
             replaced: self.details.iter().filter(is_replaced).map(Detail::to_string).collect(),
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use auth::Viewer;
 use domain::{RepositoryName, Role};
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 use state::access::AccessControl;
@@ -15,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::precondition::Precondition;
 use crate::error::LOGIN_HINT;
 use crate::syntax::REPOSITORY;
+use crate::types::Unapplied;
 use crate::{Error, ErrorKind, Operation, Services, Visibility};
 
 /// The parts of a node that operations use.
@@ -53,6 +55,8 @@ pub struct Context {
     pub(crate) address: String,
     pub precondition: Precondition,
     pub(crate) intent: Intent,
+    /// Shared by all contexts of one request.
+    unapplied: Arc<Mutex<Option<Unapplied>>>,
 }
 
 /// How a client wants its changes to be run, where that differs from the default.
@@ -92,6 +96,7 @@ impl Context {
             address: address.to_owned(),
             precondition: Precondition::default(),
             intent: Intent::default(),
+            unapplied: Arc::default(),
         })
     }
 
@@ -99,6 +104,7 @@ impl Context {
     pub fn refreshed(&self) -> Result<Context, Error> {
         let context = Context::new(&self.backend, self.viewer.clone(), &self.address)?;
         let context = Context { host: self.host.clone(), intent: self.intent, ..context };
+        let context = Context { unapplied: Arc::clone(&self.unapplied), ..context };
         Ok(context.with_dry_run(self.is_dry_run).with_precondition(self.precondition.clone()))
     }
 
@@ -123,6 +129,17 @@ impl Context {
 
     pub fn with_precondition(self, precondition: Precondition) -> Context {
         Context { precondition, ..self }
+    }
+
+    /// The regions that lack a change with which this request has taken access away.
+    pub fn unapplied(&self) -> Option<Unapplied> {
+        self.unapplied.lock().clone()
+    }
+
+    pub(super) fn record_unapplied(&self, unapplied: Option<&Unapplied>) {
+        if let Some(unapplied) = unapplied {
+            *self.unapplied.lock() = Some(unapplied.clone());
+        }
     }
 
     pub(crate) fn backend(&self) -> &Arc<Backend> {

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::change::Change;
 use super::context::{Backend, Context};
 use super::plan::Plan;
+use crate::revocation::Recipients;
 use crate::{Error, ErrorKind};
 
 /// Attempts of a change that keeps losing against concurrent changes of the same resource.
@@ -160,10 +161,15 @@ impl Write {
             if plan.is_rate_limited {
                 self.count_change()?;
             }
+            let recipients = Recipients::of(&plan.commands, self.view())?;
             let revision = input.commit(self, &mut plan).await.map_err(|error| self.refused(error))?;
             if self.intent.always_commit || (plan.change.changed && !self.is_dry_run()) {
                 plan.change.revision = (revision > 0).then_some(revision);
                 plan.change.etag = self.current_etag()?;
+            }
+            if !self.is_dry_run() && revision > 0 {
+                plan.change.unapplied = recipients.confirm(&self.services().metadata, revision).await;
+                self.record_unapplied(plan.change.unapplied.as_ref());
             }
         }
         if !self.viewer().may_be_operator() {

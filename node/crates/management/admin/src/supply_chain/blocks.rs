@@ -6,7 +6,6 @@ use std::time::Duration;
 use boxed::boxed;
 use domain::{Digest, Reference, RepositoryName, Revision, image_name};
 use events::SiteLag;
-use futures_util::future::join_all;
 use runtime::clock::{self, Instant};
 use state::View;
 use state::command::{Command, GateChange};
@@ -14,14 +13,12 @@ use state::command::{Command, GateChange};
 use super::scan::find::usage;
 use super::signers::author;
 use crate::paging::page_after;
-use crate::peers::fetch_status;
 use crate::policies::preview::collect_pulls;
+use crate::revocation::{CONFIRMATION_WAIT, Recipients};
 use crate::types::{Block, ListBlocksRequest, ListBlocksResponse, SetBlockRequest, SetBlockResponse, WarningCode};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Write};
 
 const STORED_MAX: usize = 1_000;
-/// How long a change waits for the members and sites that are in contact.
-const CONFIRMATION_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn list(context: &Context, request: ListBlocksRequest) -> Result<ListBlocksResponse, Error> {
@@ -152,18 +149,9 @@ fn find_places(
 
 /// The members that have not applied `revision` by the deadline.
 async fn await_members(services: &Services, revision: Revision, deadline: Instant) -> Result<Vec<String>, Error> {
-    let peers = services.peer_nodes()?;
-    let members = services.metadata.local_view()?.members()?;
-    let waits = peers.iter().map(|node| async {
-        loop {
-            match fetch_status(services, node.id).await {
-                Ok(status) if status.applied >= revision.0 => return None,
-                Ok(_) if clock::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-                _ => return members.iter().find(|row| row.id == node.member).map(|row| row.name.to_string()),
-            }
-        }
-    });
-    Ok(join_all(waits).await.into_iter().flatten().collect())
+    let recipients = Recipients::all(&services.metadata.local_view()?)?;
+    let unapplied = recipients.confirm_by(&services.metadata, revision.0, deadline).await;
+    Ok(unapplied.map(|unapplied| unapplied.members).unwrap_or_default())
 }
 
 /// The sites that lack the blocks of `revision` by the deadline, and those that are silent.
