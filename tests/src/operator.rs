@@ -45,6 +45,15 @@ impl Operator {
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
+    /// Runs a command that takes access away while `region` cannot apply that, and returns its stdout.
+    pub async fn run_unapplied(&self, command: &str, region: &str) -> String {
+        let output = self.output("--endpoint", command).await.expect("cluster-cli runs");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let is_reported = errors.contains(&format!("{region} has not applied")) && errors.contains("--for applied=");
+        assert!(output.status.code() == Some(EXIT_UNAVAILABLE) && is_reported, "{command}: {errors}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
     /// Runs a command that must be refused with exit code 4, and returns its stderr. Retries temporary failures.
     pub async fn refusal(&self, command: &str) -> String {
         let (code, errors) = wait::until(command, WAIT_TIMEOUT, || async {

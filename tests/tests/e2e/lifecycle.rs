@@ -12,5 +12,6 @@ mod removed_node;
 mod rolling_restarts;
 mod scheduled_backups;
 mod setup;
+mod stale_answers;
 mod systemd;
 mod unattended_bootstrap;

@@ -247,6 +247,8 @@ impl World {
             match output.code {
                 // Only the durability of the change is pending.
                 TEMPORARY if output.text.contains("the change is applied") => return Ok(Output { code: 0, ..output }),
+                // A member that is down has not applied a revocation.
+                TEMPORARY if output.text.contains("the change is made") => return Ok(Output { code: 0, ..output }),
                 TEMPORARY => sleep(POLL_PAUSE_MAX).await,
                 // The cause of this refusal may be that an earlier attempt took effect.
                 1.. if attempt > 0 => break,

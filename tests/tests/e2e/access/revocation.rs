@@ -312,7 +312,7 @@ async fn partitioned_region_applies_a_revocation_after_the_heal() {
     let readers = readers(&cluster, "far", 0).await;
     let (leader, isolated) = (cluster.leader().await, cluster.follower().await);
     cluster.partition(isolated);
-    operator(&cluster, leader).run("robot remove far").await;
+    operator(&cluster, leader).run_unapplied("robot remove far", cluster.regions[isolated].name).await;
     await_pull_status(&readers[leader], 401).await;
     let served = readers[isolated].expect(get(PULL), StatusCode::OK).await.expect("the stale permissions still apply");
     assert!(served.is_marked_stale());

@@ -23,9 +23,9 @@ fn options() -> Options {
     Options { allowed, ..Options::default() }
 }
 
-/// With short timeouts, for the tests that wait until a member notices that it is cut off.
+/// Keeps the long timeouts, with which a busy machine causes no election. Only the wait for a failover is short.
 fn siblings() -> Options {
-    Options { layout: PARIS.to_vec(), meshed: true, allowed: options().allowed, ..Options::short_timeouts() }
+    Options { layout: PARIS.to_vec(), meshed: true, ..options().with_short_failover_wait() }
 }
 
 fn operator(cluster: &Cluster, index: usize) -> Operator {
@@ -66,6 +66,7 @@ async fn push(cluster: &Cluster, index: usize, seed: u64) -> Image {
 async fn cut_off_member_is_unready_only_while_a_sibling_has_a_quorum() {
     let mut cluster = Cluster::start(3, siblings()).await;
     let image = push(&cluster, 2, 1).await;
+    cluster.make_leader(0).await;
     cluster.partition(2);
     await_readyz(&cluster, 2, UNREADY, "cut off from its region's other members").await;
     cluster.kill(0);
@@ -82,6 +83,7 @@ async fn cut_off_member_is_unready_only_while_a_sibling_has_a_quorum() {
 #[ignore = "runs by area"]
 async fn member_that_is_cut_off_in_one_direction_is_unready() {
     let cluster = Cluster::start(3, siblings()).await;
+    cluster.make_leader(0).await;
     cluster.links().block_outbound(2);
     await_readyz(&cluster, 2, UNREADY, "leader_unreachable").await;
     await_failed_check(&cluster, 0, "cannot connect to the leader").await;

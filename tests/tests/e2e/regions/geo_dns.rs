@@ -334,7 +334,7 @@ async fn region_signs_after_missing_key_rotation() {
     cluster.stop(2).await;
     cluster.await_pushable(&cluster.regions[0]).await;
     let before = show(&cluster)["changed"].clone();
-    cli(&cluster, 0, &["rotate-keys"]);
+    tests::operator::Operator(cluster.regions[0].endpoint()).run_unapplied("rotate-keys", "tokyo").await;
     wait::until("the DNSSEC key to be re-encrypted", WAIT_TIMEOUT, || async {
         if show(&cluster)["changed"] == before { Err("no change".to_owned()) } else { Ok(()) }
     })

@@ -35,7 +35,8 @@ async fn block_applies_in_every_region_and_repository_when_the_command_returns()
 
     let preview = cli.json("block create team/app:v1 --reason incident-42 --dry-run").await.unwrap().remove(0);
     cluster.at(1).manifest("team/app", "v1").await.unwrap();
-    let done = cli.json("block create team/app:v1 --reason incident-42").await.unwrap().remove(0);
+    let done = cli.run_unapplied("block create team/app:v1 --reason incident-42 --json", "tokyo").await;
+    let done: serde_json::Value = serde_json::from_str(&done).unwrap();
     for response in [&preview, &done] {
         assert_eq!([&response["stored_count"], &response["pending_members"]], [&json!(2), &json!(["tokyo"])]);
         assert_eq!(response["stored"][1]["used"][0]["region"], "virginia", "{response}");
@@ -49,7 +50,7 @@ async fn block_applies_in_every_region_and_repository_when_the_command_returns()
     assert!(cli.refusal("tags copy team/app:v1 prod/app:v1").await.contains("incident-42"));
 
     let unseen = Image::new(2, &[1000]);
-    cli.run(&format!("block create {} --reason incident-42", unseen.manifest.digest)).await;
+    cli.run_unapplied(&format!("block create {} --reason incident-42", unseen.manifest.digest), "tokyo").await;
     let refused = format!("{:?}", cluster.at(1).push_image("new", "v1", &unseen).await.unwrap_err());
     assert!(refused.contains("403") && refused.contains("incident-42"), "{refused}");
     assert_eq!(cli.json("block list").await.unwrap()[0]["items"].as_array().unwrap().len(), 2);

@@ -304,6 +304,38 @@ fn election_makes_no_sibling_unready() {
 }
 
 #[test]
+fn only_a_stale_node_defers_to_another_region_and_it_stays_in_its_own() {
+    for health in degraded_members() {
+        let is_stale = !health.confirmed_level().is_current();
+        let health = HealthSnapshot { sees_current_node: true, ..health };
+        assert_eq!(health.readiness(Traffic::Pull).ready, !is_stale, "{health:?}");
+        assert_eq!([health.should_shed_clients(), health.may_be_stale()], [is_stale; 2], "{health:?}");
+        assert!(health.readiness(Traffic::PullInRegion).ready, "{health:?}");
+    }
+}
+
+#[test]
+fn election_makes_no_region_unready() {
+    let waiting = HealthSnapshot { is_failing_over: true, sees_current_node: true, ..member(MemberState::Ready, false) };
+    assert!(waiting.readiness(Traffic::Pull).ready);
+}
+
+#[test]
+fn node_that_is_catching_up_is_unready() {
+    let restarted = HealthSnapshot { is_catching_up_after_start: true, ..member(MemberState::Ready, true) };
+    let behind = HealthSnapshot { is_far_behind: true, ..member(MemberState::Ready, true) };
+    for health in [&restarted, &behind] {
+        assert!(!health.readiness(Traffic::Pull).ready && !health.readiness(Traffic::Push).ready, "{health:?}");
+        assert!(!health.confirmed_level().is_current());
+        assert_eq!(Vec::from_iter(health.degraded_reasons().into_iter().map(|it| it.code)), ["catching_up"]);
+    }
+    assert!(!restarted.readiness(Traffic::PullInRegion).ready, "a rollout must wait for it");
+    assert!(behind.readiness(Traffic::PullInRegion).ready, "all members of a region catch up together");
+    let beside_current = HealthSnapshot { best_alternative: ServiceLevel::Full, ..behind };
+    assert!(!beside_current.readiness(Traffic::PullInRegion).ready);
+}
+
+#[test]
 fn cordoned_sibling_is_no_alternative() {
     let cordoned = HealthSnapshot { cordoned: true, ..member(MemberState::Ready, true) };
     assert!(is_ready_beside(&member(MemberState::Ready, false), &cordoned));

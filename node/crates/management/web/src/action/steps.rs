@@ -84,12 +84,7 @@ pub(super) fn result(flow: &Flow, outcome: &Outcome) -> Page {
         div.action.card {
             div.card-head { h2 { "Result" } }
             div.card-body {
-                @if let Some(unapplied) = flow.request.api.unapplied() {
-                    div #unapplied role="alert" {
-                        (ui::notice(Tone::WARNING, &ui::sentence(&unapplied.message), "", ""))
-                        div.field { p.help { "Confirm it later with" } (ui::command(&unapplied.command)) }
-                    }
-                }
+                @if let Some(notice) = ui::unapplied(&flow.request.api) { (notice) }
                 (describe(Tone::GOOD, outcome))
             }
             div.card-foot { a.button.primary href=(url) data-after-change { (label) } }

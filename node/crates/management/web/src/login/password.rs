@@ -10,9 +10,9 @@ use api::{Backend, Error, ErrorKind, Request};
 use auth::{Caller, Credentials};
 use axum::body::Body;
 use http::{Response, StatusCode};
-use maud::html;
+use maud::{Html, html};
 
-use super::common::{caller, start_session};
+use super::common::{caller, start_session, with_cookie};
 use super::page::LoginPage;
 use crate::{Field, Params, error_page, layout, response, ui};
 
@@ -26,13 +26,20 @@ pub(super) async fn show(backend: Arc<Backend>, request: Request) -> Response<Bo
 
 pub(super) async fn change(backend: Arc<Backend>, request: Request) -> Response<Body> {
     let fields = Params::parse(&request.body);
-    let name = match apply(&backend, &request, &fields).await {
-        Ok(name) => name,
+    let (name, unapplied) = match apply(&backend, &request, &fields).await {
+        Ok(changed) => changed,
         Err(error) => return form(Some(&error)),
     };
     // The change has ended all of the user's sessions.
     let credentials = Credentials::Secret { name: name.clone(), secret: fields.raw("new_password").to_owned() };
-    match backend.authorizer.log_in(&Caller { credentials, ..caller(&request) }).await {
+    let login = backend.authorizer.log_in(&Caller { credentials, ..caller(&request) }).await;
+    if let Some(unapplied) = unapplied {
+        let body = html! { (unapplied) p.small { a href=(ACCOUNT) { "Back to your account" } } };
+        let page = response::html(StatusCode::OK, layout::standalone("Your password was changed", body));
+        let Ok(session) = login else { return page };
+        return with_cookie(page, &api::set_session_cookie(&request.origin, &session.value, session.lifetime));
+    }
+    match login {
         Ok(session) => start_session(&request, &session, &ui::url(ACCOUNT, &[("password", "changed")])),
         Err(_) => {
             let problem = Some((StatusCode::OK, "your password was changed; log in with the new one"));
@@ -41,8 +48,8 @@ pub(super) async fn change(backend: Arc<Backend>, request: Request) -> Response<
     }
 }
 
-/// Returns the user's name.
-async fn apply(backend: &Arc<Backend>, request: &Request, fields: &Params) -> Result<String, Error> {
+/// Returns the user's name, and a notice if a region still accepts the old password.
+async fn apply(backend: &Arc<Backend>, request: &Request, fields: &Params) -> Result<(String, Option<Html>), Error> {
     let context = request.context(backend)?;
     let name = context.require_account()?.to_owned();
     if fields.raw("new_password") != fields.raw("repeated_password") {
@@ -53,7 +60,7 @@ async fn apply(backend: &Arc<Backend>, request: &Request, fields: &Params) -> Re
         new_password: fields.raw("new_password").to_owned(),
     };
     users::change_password(&context, input).await.map_err(|error| error.for_viewer(context.viewer()))?;
-    Ok(name)
+    Ok((name, ui::unapplied(&context)))
 }
 
 fn form(error: Option<&Error>) -> Response<Body> {

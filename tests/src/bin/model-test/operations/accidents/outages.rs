@@ -122,9 +122,14 @@ pub(super) async fn partition(world: &mut World, member: usize) -> Step {
     let readiness = async |world: &World| {
         let pushes = is_ready(world, member, "push").await;
         let pulls = is_ready(world, member, "pull").await;
-        if !pushes && pulls != has_siblings { Ok(()) } else { Err(format!("pushes: {pushes}, pulls: {pulls}")) }
+        let mut has_current = false;
+        for other in world.running().into_iter().filter(|other| *other != member) {
+            has_current |= is_ready(world, other, "pull").await && world.check_current(other).await.is_ok();
+        }
+        if !pushes && pulls != has_current { Ok(()) } else { Err(format!("pushes: {pushes}, pulls: {pulls}")) }
     };
-    world.expect(Rule::Readiness, "a cut-off node is ready only for pulls, and only without siblings", readiness).await;
+    let claim = "a cut-off node is ready only for pulls, and only while no other node is current";
+    world.expect(Rule::Readiness, claim, readiness).await;
     if !has_siblings {
         let registry = world.testbed.cluster.at(member);
         let read = async |_: &World| {
