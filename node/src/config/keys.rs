@@ -392,8 +392,8 @@ sections! {
 
     /// Read consistency (docs/internals/consistency.md).
     Reads in reads {
-        /// How long a pull waits for a linearizable read before it is served from local state and marked stale. Unset:
-        /// 1 s (lan), 3 s (wan), or in between (auto).
+        /// How long a pull waits for the leader before it is served from local state and marked stale. A node that is
+        /// catching up waits longer. Unset: 1 s (lan), 3 s (wan), or in between (auto).
         strict_wait_max: Option<Span> = Unset("\"1s\"");
         /// How long a request that cannot be served stale waits for a leader failover. Unset: 3 s (lan), 10 s (wan),
         /// or in between (auto).

@@ -9,7 +9,7 @@ mod values;
 
 pub(crate) use blocks::{
     badge, card, card_with, chip, disclosure, empty, facts, meter, non_empty, notice, panel, public_badge, stat, stats,
-    warnings,
+    unapplied, warnings,
 };
 pub(crate) use controls::{button, command, copyable, danger_button, pager, primary_button, search, tabs};
 pub(crate) use icons::{Icon, Tone, icon};

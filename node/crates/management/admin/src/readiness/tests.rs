@@ -316,7 +316,8 @@ fn only_a_stale_node_defers_to_another_region_and_it_stays_in_its_own() {
 
 #[test]
 fn election_makes_no_region_unready() {
-    let waiting = HealthSnapshot { is_failing_over: true, sees_current_node: true, ..member(MemberState::Ready, false) };
+    let waiting =
+        HealthSnapshot { is_failing_over: true, sees_current_node: true, ..member(MemberState::Ready, false) };
     assert!(waiting.readiness(Traffic::Pull).ready);
 }
 

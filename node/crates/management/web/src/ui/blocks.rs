@@ -2,6 +2,7 @@
 
 use maud::{Html, ToHtml, html};
 
+use super::controls::command;
 use super::icons::{Icon, Tone, icon};
 use super::values::{prose, sentence, text};
 use crate::PageRequest;
@@ -78,6 +79,15 @@ pub(crate) fn empty(symbol: Icon, title: &str, explanation: &str, action: Html) 
             (action)
         }
     }
+}
+
+/// Names the regions that lack a change with which the request has taken access away.
+pub(crate) fn unapplied(context: &api::Context) -> Option<Html> {
+    let unapplied = context.unapplied()?;
+    Some(html! {
+        div role="alert" { (notice(Tone::WARNING, &sentence(&unapplied.message), "", "")) }
+        div.field { p.help { "Confirm it later with" } (command(&unapplied.command)) }
+    })
 }
 
 pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> Html {
