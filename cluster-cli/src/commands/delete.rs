@@ -38,8 +38,8 @@ Examples:
   cluster-cli repo delete team/api --dry-run
   cluster-cli repo delete team/api --yes
 
-The deletion is permanent unless the policy has a trash period (`policy set --trash`). Repositories below this one stay,
-and so do policies and grants.")]
+`trash restore` undoes this for 7 days, unless a policy sets another period or turns the trash off. Repositories below
+this one stay, and so do policies and grants.")]
 pub(crate) struct RepositoryArgs {
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = value_parsers::repository)]
@@ -194,5 +194,11 @@ fn render(operation: &TrashOperation) -> String {
     let tags =
         (operation.tags > 0).then(|| format!("  tags      {}\n", tag_list(&operation.tag_names, operation.tags, 10)));
     let revision = (!operation.dry_run).then(|| format!("  revision  {}\n", operation.revision));
-    [Some(format!("{}\n", operation.summary)), digest, tags, revision].into_iter().flatten().collect()
+    let undo = commands("To undo this", &operation.undo_commands);
+    let purge = commands("To free the space now, permanently", operation.purge_command.as_slice());
+    [Some(format!("{}\n", operation.summary)), digest, tags, revision, undo, purge].into_iter().flatten().collect()
+}
+
+fn commands(purpose: &str, commands: &[String]) -> Option<String> {
+    (!commands.is_empty()).then(|| format!("{purpose}:\n  {}\n", commands.join("\n  ")))
 }

@@ -120,11 +120,15 @@ async fn remove(Remove { target, purge, force, yes }: Remove) -> Result<(), Fail
             confirm(name, &[])?;
         }
     }
-    target.common.endpoints.call(CHANGE, &request, Client::remove_namespace).await?;
+    let revision = target.common.endpoints.call(CHANGE, &request, Client::remove_namespace).await?.revision;
     let left = await_removal(&target).await?;
     target.common.output.print(&left, |_| format!("removed the namespace {name}\n"))?;
     if left.state == "removed" {
-        errln!("next: to free the name before the trash expires, run `cluster-cli namespace remove {name} --purge`");
+        errln!(
+            "next: to restore the images, run `cluster-cli namespace create {name} --keep-trash`, and then \
+             `cluster-cli trash restore {name} --recursive --since {revision}`"
+        );
+        errln!("next: to free the name and the space now, run `cluster-cli namespace remove {name} --purge`");
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ Examples:
     },
     /// Restore a deleted image, tag or repository
     Restore(TrashRestore),
-    /// Permanently remove content from the trash before it expires
+    /// Permanently remove deleted images now, to free their space or to remove a leaked secret
     Purge(TrashPurge),
 }
 
@@ -51,7 +51,8 @@ Examples:
   cluster-cli trash restore team/api --dry-run                 a repository
   cluster-cli trash restore team --recursive --since 128417    undo the deletions under a prefix
 
-A tag that now points to another image is not overwritten.")]
+Restoring an image undoes one deletion, so a tag or signature that was deleted separately stays in the trash. A tag that
+now points to another image is not overwritten.")]
 pub(crate) struct TrashRestore {
     #[command(flatten)]
     selection: Selection,
@@ -69,7 +70,8 @@ Examples:
   cluster-cli trash purge team --recursive --yes
 
 An image is purged with the platform manifests and signatures that no other image uses, even if they were not deleted.
-Layers that nothing else uses are removed from every region without a grace period.")]
+Layers that nothing else uses are removed from every region without a grace period. This also works for an image or a
+repository that was deleted while the trash was off.")]
 pub(crate) struct TrashPurge {
     #[command(flatten)]
     selection: Selection,
@@ -110,8 +112,7 @@ async fn list(prefix: String, since: u64, CommonArgs { endpoints, output }: Comm
 fn render(trash: &ListTrashResponse, colour: bool) -> String {
     let running: String = trash.running.iter().flat_map(|operation| [operation.summary.as_str(), "\n"]).collect();
     if trash.items.is_empty() {
-        return running
-            + "nothing found in the trash; `cluster-cli policy set PREFIX --trash 7d` keeps deleted images\n";
+        return running + "nothing found in the trash\n";
     }
     let row = |item: &TrashItem| {
         let tags = if item.tag_names.is_empty() {

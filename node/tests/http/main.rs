@@ -27,6 +27,7 @@ mod remotes;
 mod shared_quotas;
 mod tag_moves;
 mod tenant_isolation;
+mod trash;
 mod uploads;
 
 use std::time::Duration;

@@ -51,10 +51,18 @@ fn error(status: u16, code: &str) -> ExpectedResponse {
 #[derive(Clone, Debug, Default)]
 struct Repository {
     links: BTreeSet<Name>,
+    /// The blobs of deleted manifests. They cannot be read, but a client can still reference or delete them.
+    hidden: BTreeSet<Name>,
     /// The revision at which each manifest was added.
     manifests: BTreeMap<Name, u64>,
     /// Each tag's digest and the revision at which it was set.
     tags: BTreeMap<Name, (Name, u64)>,
+}
+
+impl Repository {
+    fn knows(&self, blob: &Name) -> bool {
+        self.links.contains(blob) || self.hidden.contains(blob)
+    }
 }
 
 /// The state of all repositories after some writes.
@@ -105,7 +113,7 @@ impl Model {
             }
             Request::DeleteBlob { repository, digest } => match self.repositories.get(repository) {
                 Some(row) if row.links.contains(digest) && self.is_referenced(row, digest) => error(405, "DENIED"),
-                Some(row) if row.links.contains(digest) => expect(202, ResponseDetail::Nothing),
+                Some(row) if row.knows(digest) => expect(202, ResponseDetail::Nothing),
                 _ => error(404, "BLOB_UNKNOWN"),
             },
             Request::PutManifest(put) => self.predict_put(put),
@@ -137,7 +145,7 @@ impl Model {
             return expect(412, ResponseDetail::Current(None));
         }
         let content = self.content(&put.digest);
-        let mut missing: Vec<Name> = content.blobs.iter().filter(|blob| !row.links.contains(*blob)).cloned().collect();
+        let mut missing: Vec<Name> = content.blobs.iter().filter(|blob| !row.knows(blob)).cloned().collect();
         missing.extend(content.manifests.iter().filter(|child| !row.manifests.contains_key(*child)).cloned());
         if !missing.is_empty() {
             missing.sort();
@@ -221,10 +229,14 @@ impl Model {
                 self.repositories.entry(repository.clone()).or_default().links.insert(digest.clone());
             }
             Request::DeleteBlob { repository, digest } => {
-                self.repositories.entry(repository.clone()).or_default().links.remove(digest);
+                let row = self.repositories.entry(repository.clone()).or_default();
+                row.links.remove(digest);
+                row.hidden.remove(digest);
             }
             Request::PutManifest(put) => {
+                let blobs = self.content(&put.digest).blobs;
                 let row = self.repositories.entry(put.repository.clone()).or_default();
+                row.links.extend(blobs);
                 row.manifests.entry(put.digest.clone()).or_insert(revision);
                 for tag in &put.tags {
                     if row.tags.get(tag).is_none_or(|(digest, _)| *digest != put.digest) {
@@ -232,17 +244,26 @@ impl Model {
                     }
                 }
             }
-            Request::DeleteManifest { repository, digest } => {
-                let row = self.repositories.entry(repository.clone()).or_default();
-                row.manifests.remove(digest);
-                row.tags.retain(|_, (named, _)| named != digest);
-            }
+            Request::DeleteManifest { repository, digest } => self.delete_manifest(repository, digest),
             Request::DeleteTag { repository, tag } => {
                 self.repositories.entry(repository.clone()).or_default().tags.remove(tag);
             }
             Request::Read(_) => {}
         }
         Ok(())
+    }
+
+    fn delete_manifest(&mut self, repository: &Name, digest: &Name) {
+        let mut row = self.repositories.remove(repository).unwrap_or_default();
+        row.manifests.remove(digest);
+        row.tags.retain(|_, (named, _)| named != digest);
+        for blob in self.content(digest).blobs {
+            if !self.is_referenced(&row, &blob) {
+                row.links.remove(&blob);
+                row.hidden.insert(blob);
+            }
+        }
+        self.repositories.insert(repository.clone(), row);
     }
 
     /// True if the manifest exists and all the put's tags already point to it.

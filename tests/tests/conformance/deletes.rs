@@ -139,11 +139,12 @@ cases! {
                     env.put_by_digest(&repository, &manifest_data[manifest_data.len() - 1]).await;
                 }
                 for manifest_data in &manifest_data {
+                    env.head(&shared).await.is(200);
                     env.delete(&shared).await.refused(405, "DENIED");
                     env.delete(manifest_path(&repository, &manifest_data.digest)).await.is(202);
                     env.assert_not_found(&manifest_path(&repository, &manifest_data.digest)).await;
-                    env.head(&shared).await.is(200);
                 }
+                env.assert_not_found(&shared).await;
                 env.delete(&shared).await.is(202);
                 env.assert_not_found(&shared).await;
                 env.delete(&shared).await.refused(404, "BLOB_UNKNOWN");

@@ -221,10 +221,17 @@ fn describe_trash(period_ms: u64) -> String {
     }
 }
 
-/// Renders trash periods. Returns an empty string if there are none.
-fn trash_table(policies: &[Policy], colour: bool) -> String {
-    let periods = policies.iter().filter_map(|policy| Some((&policy.trash_prefix, policy.trash_ms?))).unique();
-    let rows = periods.map(|(prefix, ms)| vec![describe_prefix(prefix).into(), describe_trash(ms).into()]);
+/// Renders trash periods, beginning with the default where it applies. Returns an empty string if there are none.
+fn trash_table(list: &ShowPoliciesResponse, is_single: bool, colour: bool) -> String {
+    let is_chosen = |policy: &&Policy| policy.sources.contains_key(&Setting::Trash.key());
+    let mut rows = Vec::new();
+    if let Some(first) = list.policies.first().filter(|first| !is_chosen(first)) {
+        let default_ms = if is_single { first.trash_ms.unwrap_or(0) } else { list.default_trash_ms };
+        rows.extend((default_ms > 0).then(|| vec!["by default".into(), describe_trash(default_ms).into()]));
+    }
+    let chosen = list.policies.iter().filter(is_chosen);
+    let periods = chosen.filter_map(|policy| Some((&policy.trash_prefix, policy.trash_ms?))).unique();
+    rows.extend(periods.map(|(prefix, ms)| vec![describe_prefix(prefix).into(), describe_trash(ms).into()]));
     table::section(&["TRASH", ""], rows, colour)
 }
 
@@ -322,7 +329,7 @@ fn render(list: &ShowPoliciesResponse, with_sources: bool, colour: bool) -> Stri
         policies_table(policies, colour) + &quotas_table(policies, colour) + &retentions_table(policies, colour);
     page += &switch_table(policies, "SCHEMA 1", |policy| policy.schema1, describe_schema1, colour);
     page += &switch_table(policies, "SCANNING", |policy| policy.scan, describe_scanning, colour);
-    page += &trash_table(policies, colour);
+    page += &trash_table(list, with_sources, colour);
     page += &teams_table(list, colour);
     page.extend(effective.iter().map(|effective| effective_table(effective, colour)));
     page.extend(with_sources.then(|| sources_table(policies, colour)));

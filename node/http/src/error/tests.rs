@@ -82,7 +82,12 @@ fn maps_upload_errors() {
         false,
     );
     check(upload::Error::TooMany, 429, "TOOMANYREQUESTS", true);
-    check(upload::Error::Full { member: member(), free: 1, reserve: 2 }, 503, "UNAVAILABLE", true);
+    check(
+        upload::Error::Full { member: member(), free: 1, reserve: 2, would_purge_help: false },
+        503,
+        "UNAVAILABLE",
+        true,
+    );
     check(upload::Error::OwnerUnreachable { member: member(), owner: member() }, 503, "UNAVAILABLE", true);
     check(upload::Error::Storage { detail }, 503, "UNAVAILABLE", true);
     check(upload::Error::Write(WriteFault::Unavailable(partitioned())), 503, "UNAVAILABLE", true);

@@ -162,8 +162,11 @@ impl Model {
     pub(crate) fn delete_tag(&mut self, name: &Name) {
         let Some(tagged) = self.metadata.tags.remove(name) else { return };
         let digest = tagged.artifact.digest();
-        if self.metadata.policies.has_trash(name.repository) {
+        let has_trash = self.metadata.policies.has_trash(name.repository);
+        if has_trash || self.metadata.policies.has_default_trash(name.repository) {
             self.metadata.deleted.insert((name.clone(), digest.to_owned()));
+        }
+        if has_trash {
             self.metadata.trash.insert(name.clone(), tagged);
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::IMPORTED;
+
 #[derive(Clone, Default)]
 pub(crate) struct Policies {
     /// The flags of `policy set` and their values, by prefix.
@@ -72,7 +74,18 @@ impl Policies {
         self.value(name, "trash").is_some_and(|period| period != "off")
     }
 
+    pub(crate) fn has_default_trash(&self, repository: &str) -> bool {
+        self.value(repository, "trash").is_none()
+            && self.teams_above(repository).iter().all(|team| team.trash_ms.is_none())
+    }
+
+    /// True if every deletion can be undone.
     pub(crate) fn has_trash(&self, repository: &str) -> bool {
+        if self.has_default_trash(repository) {
+            // Eviction and the pruning of an edge site skip the default trash.
+            let has_size_limit = self.value(repository, "retention").is_some_and(|rules| rules.contains("size="));
+            return !has_size_limit && repository != IMPORTED;
+        }
         let team_trash_ms = self.teams_above(repository).iter().find_map(|team| team.trash_ms);
         // `off` binds the teams, except on the root.
         let is_default = self.above(repository, "trash").all(|(prefix, _)| prefix.is_empty());

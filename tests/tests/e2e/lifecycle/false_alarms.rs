@@ -51,7 +51,7 @@ async fn release_and_crash(regions: usize) {
     let mut cluster = Cluster::start(regions, Options { allowed, ..Options::default() }).await;
     let target = SourceRegistry::in_memory().await;
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run("policy set team --retention last=1,untagged=1s --yes").await;
+    operator.run("policy set team --retention last=1,untagged=1s --trash off --yes").await;
     operator.run(&format!("mirror create team {} {} --prune", target.url(), target.allow_flags())).await;
     let old_layers = release(&cluster, 1).await;
     wait::until("the first release at the target", WAIT_TIMEOUT, || async { check_tags(&target.direct(), 1).await })

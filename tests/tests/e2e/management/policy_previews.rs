@@ -10,7 +10,7 @@ use crate::management::apply_file::report;
 use crate::management::management_api::fixture::Fixture;
 
 const SETUP: &[&str] = &[
-    "team --retention last=1",
+    "team --retention last=1 --trash off --yes",
     "team/releases --retention last=100 --immutable-tags v* --trash 7d",
     "q/follows --quota 1GB",
     "q/own --immutable-tags rc*",
@@ -270,7 +270,7 @@ async fn deleting_a_last_tag_names_the_image_that_retention_then_deletes() {
     fixture.cli.run("policy set ci --retention untagged=1d").await;
     assert!(push(&fixture, "ci/app", "v1", 1).await);
     let deletion = preview(&fixture, "tags delete ci/app v1").await;
-    assert!(deletion["summary"].to_string().contains("permanently delete 1 manifest later"), "{deletion}");
+    assert!(deletion["summary"].to_string().contains("move 1 manifest to the trash later"), "{deletion}");
 }
 
 #[tokio::test]

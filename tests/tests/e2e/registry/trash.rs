@@ -83,6 +83,7 @@ async fn signed_image_outlives_the_grace_period_until_it_is_purged() {
     }
     assert_eq!(call(&far, Method::POST, &format!("/v2/other/blobs/uploads/?mount={layer}")).await.0, 202);
     // The control was deleted later and without a trash, so its collection shows that the grace period has passed.
+    cli.run("policy set control --trash off --yes").await;
     cli.run("repo delete control --yes").await;
     cluster.regions[0].admin().await.unwrap().set_grace(Duration::from_secs(1)).await.unwrap();
     await_blobs(&cluster, 8).await;
@@ -97,6 +98,39 @@ async fn signed_image_outlives_the_grace_period_until_it_is_purged() {
     cli.run("trash purge team/app:v1 --yes").await;
     await_blobs(&cluster, shared.blobs.len()).await;
     far.pull_image("other", "v1", &shared).await.unwrap();
+    cluster.finish().await;
+}
+
+/// Runs the command that an output prints after `purpose`.
+async fn follow(cli: &Operator, output: &str, purpose: &str) {
+    let command = output.lines().skip_while(|line| !line.starts_with(purpose)).nth(1).expect(output);
+    cli.run(&format!("{} --yes", command.trim().trim_start_matches("cluster-cli "))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in CI"]
+async fn deleted_image_is_gone_everywhere_and_its_printed_commands_work() {
+    let cluster = Cluster::start(2, Options::default()).await;
+    let cli = Operator(cluster.regions[0].endpoint());
+    let image = push(&cluster.at(0), "app", Some("v1"), 1).await;
+    let delete = async || {
+        await_blobs(&cluster, image.blobs.len()).await;
+        cluster.at(1).pull_image("app", "v1", &image).await.unwrap();
+        let output = cli.run("image delete app:v1 --yes").await;
+        for region in [1, 0] {
+            for blob in &image.blobs {
+                let path = format!("/v2/app/blobs/{}", blob.digest());
+                assert_eq!(call(&cluster.at(region), Method::GET, &path).await.0, 404);
+            }
+        }
+        output
+    };
+    follow(&cli, &delete().await, "To undo this").await;
+    cli.run("policy set / --trash off --yes").await;
+    let output = delete().await;
+    assert!(!output.contains("To undo this"), "{output}");
+    follow(&cli, &output, "To free the space now").await;
+    await_blobs(&cluster, 0).await;
     cluster.finish().await;
 }
 

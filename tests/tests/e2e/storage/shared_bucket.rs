@@ -149,7 +149,7 @@ async fn check_gc_by_owner(cluster: &mut Cluster, server: &MinioServer, seed: u6
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     cluster.stop(FIRST).await;
     let endpoint = cluster.regions[SECOND].endpoint();
-    let set = cli(&["policy", "set", "", "--gc-grace", "1s", "--endpoint", &endpoint]);
+    let set = cli(&["policy", "set", "", "--gc-grace", "1s", "--trash", "off", "--yes", "--endpoint", &endpoint]);
     assert!(set.status.success(), "{}", combined_output(&set));
     let http = Client::new(cluster.regions[SECOND].http.to_string());
     for (_, image) in &old {

@@ -47,7 +47,7 @@ Examples:
   cluster-cli policy set eu --placement paris,oslo --residency strict
   cluster-cli policy set team/api --inherit durability,immutable-tags
   cluster-cli policy set / --gc-grace 24h
-  cluster-cli policy set team --trash 7d
+  cluster-cli policy set team --trash 30d
   cluster-cli policy set team --scan on
   cluster-cli policy set team --quota 100GB,tags=10000
   cluster-cli policy set ci --retention last=20,pushed=30d,matching='v*',untagged=7d --dry-run      preview deletions
@@ -94,7 +94,7 @@ pub(crate) struct PolicySet {
     #[arg(long, group = "settings", value_name = "RULE,…", value_parser = RetentionRules::parse)]
     pub(crate) retention: Option<RetentionRules>,
     /// Keep deleted images, tags and repositories restorable for this long (1s to 365d), or `off`. Applies to later
-    /// deletions
+    /// deletions. Default: 7d
     #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_trash)]
     pub(crate) trash: Option<u64>,
     /// Whether workers scan the images for vulnerabilities, including those that were pushed earlier

@@ -48,7 +48,7 @@ pub(crate) fn policies_json(list: &ShowPoliciesResponse) -> impl Iterator<Item =
         Json::of(policy)
             .with("placement", &policy.regions)
             .with("retention_prefix", policy.retention.as_ref().map(|_| &policy.retention_prefix))
-            .with("trash_prefix", policy.trash_ms.map(|_| &policy.trash_prefix))
+            .with("trash_prefix", policy.sources.get("trash"))
             .with("strict_residency", policy.strict_residency())
             .with("teams", teams.get(&policy.prefix))
             .with("effective", list.effective.as_ref().filter(|_| position == 0))

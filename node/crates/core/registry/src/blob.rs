@@ -174,8 +174,8 @@ impl Blobs {
         Ok(BlobInfo { row, as_of: latest })
     }
 
-    /// Looks up a blob for a GET. A blob with an entry and a local replica needs no read index, provided that this node
-    /// has completed a linearizable read since it started.
+    /// Looks up a blob for a GET, which reflects every acknowledged deletion while the node has a quorum. Without one,
+    /// a blob with a local replica is served at once, provided that the node has caught up since it started.
     #[boxed]
     pub async fn find(
         &self,
@@ -184,6 +184,7 @@ impl Blobs {
         options: ReadOptions,
     ) -> Result<BlobInfo, ReadError> {
         if options.consistency != Some(Consistency::Strict)
+            && !self.metadata.reads.quorum().has_quorum
             && self.metadata.reads.has_completed_read_index()
             && let Some(info) = self.find_local(repository, &digest, options)?
         {

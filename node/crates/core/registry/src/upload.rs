@@ -149,7 +149,7 @@ impl Uploads {
         self.check_resident(repository).await?;
         self.check_accepts_uploads().await?;
         let created = self.create_when_free(repository, uploader).await;
-        let key = created.map_err(|error| map_upload_error(error, &self.metadata.member()))?;
+        let key = created.map_err(|error| map_upload_error(error, &self.metadata))?;
         self.session(SessionId { key, node: self.node() }, repository, 0)
     }
 

@@ -58,7 +58,7 @@ mod team;
 mod team_groups;
 pub(crate) mod team_policy;
 mod team_robots;
-mod team_trash;
+pub(crate) mod team_trash;
 pub(crate) mod trash;
 mod validate_put;
 mod webhooks;

@@ -98,6 +98,9 @@ pub const MIGRATED_INCARNATION: u32 = 2;
 /// A pull is reported again after the retention policy's `pulled_ms` divided by this number.
 pub const PULL_REPORTS_PER_WINDOW: u64 = 32;
 
+/// The trash period where neither operators nor a team have chosen one, since [`SAFE_DEFAULTS_LEVEL`].
+pub const DEFAULT_TRASH_MS: u64 = 7 * 86_400_000;
+
 /// Default size limit of the event log.
 pub(crate) const DEFAULT_EVENTS_MAX: u64 = 1_000_000;
 

@@ -435,7 +435,9 @@ impl QuotaResource {
     pub fn advice_for(self, cause: QuotaCause) -> &'static str {
         match (self, cause) {
             (_, QuotaCause::TooLarge) => "this alone exceeds the quota, so ask an operator for a larger one",
-            (Self::Bytes, QuotaCause::Images) => "delete whole images, or ask an operator for a larger quota",
+            (Self::Bytes, QuotaCause::Images) => {
+                "delete whole images, purge the trash, or ask an operator for a larger quota"
+            }
             (Self::Bytes, QuotaCause::Trash) => "deleted images take the space, so purge them from your team's trash",
             (Self::Bytes, QuotaCause::UnreferencedLayers) => {
                 "layers of this or failed pushes take the space, so delete their repository or ask for a larger quota"

@@ -288,9 +288,9 @@ pub struct BlobEntry {
 }
 
 impl BlobEntry {
-    /// The blob's last manifest was deleted under a quota (format level 16 and later). The entry counts for no quota
-    /// and serves no pull. Until it is collected, a push that has already seen the blob can still reference it,
-    /// provided that all hidden entries fit in the unused quota.
+    /// The blob's last manifest was deleted permanently (before format level 21, only under a quota). The entry counts
+    /// for no quota and serves no pull. Until it is collected or purged, a push that has already seen the blob can
+    /// still reference it, provided that all hidden entries fit in the unused quota.
     pub fn is_hidden(&self) -> bool {
         !self.present && self.references == 0
     }

@@ -448,6 +448,7 @@ impl View {
             blob_entries: self.list_before(Space::IdleBlobEntries, before_ms, limit)?,
             blobs: self.list_before(Space::IdleBlobs, before_ms, limit)?,
             tags: self.list_before(Space::DeletedTags, tags_before_ms, limit)?,
+            manifests: crate::apply::trash::permanent::deleted_before(&self.rows, before_ms, limit)?,
         })
     }
 }
@@ -461,10 +462,12 @@ pub struct GcCandidates {
     pub blobs: Vec<Digest>,
     /// Deleted tags whose history has expired. `apply` finds these itself.
     pub tags: Vec<(RepositoryName, Tag)>,
+    /// Likewise, the records of permanently deleted manifests.
+    pub manifests: Vec<(RepositoryName, Digest)>,
 }
 
 impl GcCandidates {
     pub fn is_empty(&self) -> bool {
-        self.blob_entries.is_empty() && self.blobs.is_empty() && self.tags.is_empty()
+        self.blob_entries.is_empty() && self.blobs.is_empty() && self.tags.is_empty() && self.manifests.is_empty()
     }
 }

@@ -100,7 +100,16 @@ impl Blobs {
     /// Joins or starts the fetch of a blob that the repository lacks. The fetch outlives its clients.
     #[boxed]
     pub async fn open(&self, source: &Source, digest: Digest) -> Result<ColdBlob, Error> {
+        self.check_not_deleted(source, &digest)?;
         ColdBlob::open(&self.0, source, digest, Vec::new()).await
+    }
+
+    /// The source of a cut-over still has the layers of the images that were deleted here.
+    fn check_not_deleted(&self, source: &Source, digest: &Digest) -> Result<(), Error> {
+        if source.is_fallback() && self.0.reads.local_view()?.is_blob_deleted(&source.repository, digest)? {
+            return Err(Error::NotFound);
+        }
+        Ok(())
     }
 
     /// Returns a blob's size once it is recorded in the repository.
@@ -117,6 +126,7 @@ impl Blobs {
     /// The size of a blob that a local HEAD did not find. Starts no download.
     #[boxed]
     pub async fn head(&self, source: &Source, digest: Digest) -> Result<u64, Error> {
+        self.check_not_deleted(source, &digest)?;
         let flight = self.0.flights.find(source, digest);
         if let Some(Ok((_, size))) = flight.and_then(|flight| flight.content().now_or_never()) {
             return Ok(size);

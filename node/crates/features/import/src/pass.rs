@@ -368,6 +368,7 @@ impl Pass {
     fn origin(&self, source_ms: Option<u64>) -> Origin {
         let is_announced = self.job.settings.options.is_mirror();
         let job = self.job.row.name.clone();
-        Origin::ingest(Ingest::Import { job, claim: self.job.row.claim.fence, source_ms, is_announced })
+        let is_edge_site = self.job.settings.options.follow;
+        Origin::ingest(Ingest::Import { job, claim: self.job.row.claim.fence, source_ms, is_announced, is_edge_site })
     }
 }

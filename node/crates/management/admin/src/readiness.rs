@@ -83,6 +83,8 @@ pub struct HealthSnapshot {
     pub store_open: bool,
     /// Only the reserved space is left on the blob disk.
     pub disk_full: bool,
+    /// The full disk has blobs that only the trash keeps.
+    pub would_purge_help: bool,
     /// Why the last read from the bucket failed.
     pub bucket_read_error: Option<String>,
     /// Why the bucket rejects writes.
@@ -212,6 +214,8 @@ impl HealthSnapshot {
         self.data_volume = services.checks.data_volume.fault();
         self.blob_volume = services.blobs.disk_fault();
         self.has_bucket = !services.blobs.is_on_disk();
+        let helps = |view: View| view.would_purge_free_space(services.metadata.identity().member);
+        self.would_purge_help = self.disk_full && services.metadata.local_view().and_then(helps).unwrap_or(false);
         self.refused_replicas = services.replication.health().refused_replicas();
     }
 
@@ -517,7 +521,11 @@ impl HealthSnapshot {
             };
             list.push(code.with(format!("{effect}: the blob disk {fault}")));
         } else if self.disk_full {
-            let message = "uploads unavailable: blob storage is full except for its reserve";
+            let mut message = "uploads unavailable: blob storage is full except for its reserve".to_owned();
+            if self.would_purge_help {
+                message += "; the trash takes some of the space: see `cluster-cli trash list`, and free it with \
+                            `cluster-cli trash purge / --recursive`";
+            }
             list.push(ProblemCode::StorageFull.with(message));
         }
         if let Some(reason) = &self.bucket_read_error {

@@ -62,7 +62,17 @@ impl Visibility {
 
     /// The first revision whose deletions are visible. `None` if the repository's whole trash is.
     pub(crate) fn trash_start(&self, view: &View, name: &RepositoryName) -> Result<Option<Revision>, Error> {
-        let Some(Revision(mut hidden)) = view.first_deletion(name)? else { return Ok(None) };
+        view.first_deletion(name)?.map_or(Ok(None), |first| self.first_visible(view, name, first))
+    }
+
+    /// The first revision of a repository that is visible. `None` if `oldest` is.
+    pub(crate) fn first_visible(
+        &self,
+        view: &View,
+        name: &RepositoryName,
+        oldest: Revision,
+    ) -> Result<Option<Revision>, Error> {
+        let Revision(mut hidden) = oldest;
         if self.includes_at(view, name, Revision(hidden))? {
             return Ok(None);
         }

@@ -81,6 +81,8 @@ pub struct Policies {
     pub own: BTreeMap<String, PolicySettings>,
     /// The prefixes of pull-through caches.
     pub caches: BTreeSet<String>,
+    /// The trash period where no policy sets one.
+    pub default_trash_ms: u64,
 }
 
 impl Policies {
@@ -89,6 +91,7 @@ impl Policies {
         Policies {
             own: listing.policies.iter().map(|policy| (policy.prefix.clone(), own_settings(policy.clone()))).collect(),
             caches: listing.caches.iter().cloned().collect(),
+            default_trash_ms: listing.default_trash_ms,
         }
     }
 
@@ -107,6 +110,11 @@ impl Policies {
 
     pub fn sets(&self, prefix: &str, setting: Setting) -> bool {
         self.own.get(prefix).is_some_and(|own| own.has(setting))
+    }
+
+    /// True if a parent has chosen a trash period, or turned the trash off.
+    pub(crate) fn inherits_trash(&self, prefix: &str) -> bool {
+        ancestors(prefix).skip(1).any(|parent| self.sets(parent, Setting::Trash))
     }
 
     fn stops_at_cache(&self, prefix: &str, setting: Setting) -> bool {
@@ -132,6 +140,10 @@ impl Policies {
             ancestors(prefix).nth(1).map_or_else(|| defaults(Durability::default()), |parent| self.resolved(parent));
         for setting in Setting::inheritable().filter(|setting| self.stops_at_cache(prefix, *setting)) {
             settings.copy(setting, &defaults(Durability::Local));
+        }
+        if !self.inherits_trash(prefix) {
+            let is_cached = ancestors(prefix).any(|above| self.caches.contains(above));
+            settings.trash_ms = Some(if is_cached { 0 } else { self.default_trash_ms });
         }
         settings
     }
@@ -162,7 +174,7 @@ impl Policies {
             settings.fill([Setting::Durability, Setting::GcGrace], root);
             // Without a parent, a setting that is off equals one that is not set, so keep the stored form.
             let off = self.inherited("");
-            for setting in [Setting::Placement, Setting::Retention, Setting::Trash] {
+            for setting in [Setting::Placement, Setting::Retention] {
                 settings.fill([setting], &off);
                 if !root.has(setting) && !settings.differs(&off, &[setting]) {
                     settings.clear(setting);

@@ -93,7 +93,8 @@ fn describe_weakness(policies: &Policies, prefix: &str, regions: usize) -> Optio
     let is_weaker = |setting: &Setting| match setting {
         Setting::Durability => is_less_durable(&own, &parent, regions),
         Setting::ImmutableTags => !unprotected_globs(&parent, &own).is_empty(),
-        Setting::Trash => own.trash_ms < parent.trash_ms,
+        // The default period is no minimum.
+        Setting::Trash => own.trash_ms < parent.trash_ms && policies.inherits_trash(prefix),
         Setting::Residency => parent.is_resident() && !own.strict_residency,
         Setting::Placement => parent.is_resident() && own.is_stored_outside(&parent),
         _ => false,
@@ -177,6 +178,17 @@ mod tests {
             let warnings = weaker_policies(&with_globs("v*", child), 3);
             assert!(warnings[0].ends_with(&format!("cluster-cli policy set a/b {repair}")), "{warnings:?}");
         }
+    }
+
+    #[test]
+    fn default_trash_period_is_a_protection_but_no_minimum() {
+        let before = Policies { default_trash_ms: 7, ..Policies::default() };
+        let mut after = before.clone();
+        after.replace("a", PolicySettings { trash_ms: Some(0), ..PolicySettings::default() });
+        assert_eq!(lost_protections(&before, &after, 3).len(), 1);
+        assert_eq!(weaker_policies(&after, 3), [""; 0]);
+        after.replace("", PolicySettings { trash_ms: Some(7), ..PolicySettings::default() });
+        assert_eq!(weaker_policies(&after, 3).len(), 1);
     }
 
     #[test]

@@ -134,7 +134,8 @@ async fn compare_settings(world: &World) -> Result<(), String> {
         let glob = shown["immutable_tags"][0].as_str().unwrap_or_default();
         if shown["durability"] != policies.value(repository, "durability").unwrap_or("majority")
             || glob != policies.value(repository, "immutable-tags").unwrap_or_default()
-            || (shown["trash_ms"].as_u64() > Some(0)) != policies.has_operators_trash(repository)
+            || (shown["trash_ms"].as_u64() > Some(0))
+                != (policies.has_operators_trash(repository) || policies.has_default_trash(repository))
         {
             return Err(format!("{repository} has {shown}"));
         }

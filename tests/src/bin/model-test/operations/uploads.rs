@@ -29,7 +29,7 @@ async fn begin(world: &mut World, quota_bytes: u64) -> Step<(usize, Registry)> {
     let metadata = &world.model.metadata;
     require(metadata.jobs.is_empty() && metadata.policies.named().iter().all(|(prefix, _)| !prefix.is_empty()))?;
     require(!CONFLICTS.iter().any(|feature| world.swarm.has(*feature)))?;
-    world.command(&format!("policy set scratch --quota {}KB", quota_bytes / 1000)).await?;
+    world.command(&format!("policy set scratch --quota {}KB --trash off --yes", quota_bytes / 1000)).await?;
     world.await_quorum().await?;
     let member = world.pick(world.running())?;
     Ok((member, world.testbed.cluster.at(member)))

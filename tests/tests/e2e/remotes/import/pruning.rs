@@ -42,7 +42,9 @@ async fn image_goes_with_its_last_tag_and_a_referrer_with_its_deletion() {
     for digest in doomed {
         test.assert_gone("app", digest).await;
     }
-    test.cli.run(&["policy", "set", "", "--gc-grace", "1s", "--yes"].join(" ")).await;
+    // This import is no edge site, so what it prunes is in the trash.
+    assert!(!layer_files().is_empty());
+    test.cli.run("trash purge app --yes").await;
     wait::until("the pruned layer to leave the disk", WAIT_TIMEOUT, || async {
         let files = layer_files();
         if files.is_empty() { Ok(()) } else { Err(format!("{files:?}")) }

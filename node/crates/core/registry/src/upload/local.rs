@@ -170,7 +170,7 @@ impl LocalSessions {
                     None => Error::Unknown,
                 });
             }
-            Err(error) => return Err(map_upload_error(error, &self.metadata.member())),
+            Err(error) => return Err(map_upload_error(error, &self.metadata)),
         };
         if status.repository == *repository { Ok(status) } else { Err(Error::Unknown) }
     }
@@ -243,7 +243,7 @@ impl LocalSessions {
         self.eager.discard(id.key, self.blobs.staged_upload_bytes(id.key).await);
         let cancelled = retry_while_busy(CANCEL_LOCK_TIMEOUT, || self.blobs.cancel_upload(id.key)).await;
         let cancelled = cancelled.ok_or_else(store_busy_error)?;
-        let existed = cancelled.map_err(|error| map_upload_error(error, &self.metadata.member()))?;
+        let existed = cancelled.map_err(|error| map_upload_error(error, &self.metadata))?;
         if existed {
             self.outcomes.insert(id.key, None);
         }
@@ -296,7 +296,7 @@ impl LocalSessions {
             self.end_refused(id, &status.repository).await;
             return Err(refusal);
         }
-        appended.map_err(|error| map_upload_error(error, &self.metadata.member()))
+        appended.map_err(|error| map_upload_error(error, &self.metadata))
     }
 
     async fn finish(
@@ -337,7 +337,7 @@ impl LocalSessions {
             }
         };
         meter.take_refusal().map_or(Ok(()), Err)?;
-        let (committed, pin) = completed.map_err(|error| map_upload_error(error, &self.metadata.member()))?;
+        let (committed, pin) = completed.map_err(|error| map_upload_error(error, &self.metadata))?;
         let meta = self.metadata.reads.local_view().and_then(|view| view.meta()).map_err(ReadFault::from)?;
         self.pins.hold(id.key, pin, meta.map_or(0, |meta| meta.cluster_time_ms));
         replication.catch_up().await;

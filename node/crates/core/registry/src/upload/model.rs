@@ -1,12 +1,12 @@
 //! Request, response and error types for blob uploads.
 
 use blobs::handle::{BodyFault, ByteStream, UploadError};
-use consensus::OwnMember;
 use domain::content_range::Chunk;
 use domain::{Digest, MemberName, Revision};
 use replication::handle::TimeBudget;
 
 use crate::fault::{ReadFault, Unavailable, WriteFault};
+use crate::read::MetadataClient;
 
 /// A request's body as a stream.
 pub type Body = ByteStream<BodyError>;
@@ -89,9 +89,10 @@ pub enum Error {
     /// The bytes do not fit outside the disk's reserve.
     #[error(
         "the blob storage of {member} is full ({free} bytes free, {reserve} kept in reserve); pulls work; push to \
-         another region or retry later"
+         another region or retry later{}",
+        if *would_purge_help { "; deleted images take some of the space, so an admin can purge the trash" } else { "" }
     )]
-    Full { member: MemberName, free: u64, reserve: u64 },
+    Full { member: MemberName, free: u64, reserve: u64, would_purge_help: bool },
     #[error("the upload session is in {owner}, which {member} cannot reach now; retry, or restart the upload")]
     OwnerUnreachable {
         /// The responding member.
@@ -186,7 +187,8 @@ impl Error {
     }
 }
 
-pub(super) fn map_upload_error(error: UploadError, own: &OwnMember) -> Error {
+pub(super) fn map_upload_error(error: UploadError, metadata: &MetadataClient) -> Error {
+    let own = metadata.member();
     let unavailable = |detail| {
         let member = own.name.clone();
         WriteFault::Unavailable(Unavailable { member, is_plain: own.is_plain, is_partitioned: false, detail })
@@ -201,7 +203,11 @@ pub(super) fn map_upload_error(error: UploadError, own: &OwnMember) -> Error {
         }
         UploadError::TooMany => Error::TooMany,
         UploadError::TooLarge => Error::TooLarge,
-        UploadError::Full { free, reserve } => Error::Full { member: own.name.clone(), free, reserve },
+        UploadError::Full { free, reserve } => {
+            let member = metadata.reads.identity().member;
+            let helps = metadata.reads.local_view().and_then(|view| view.would_purge_free_space(member));
+            Error::Full { member: own.name.clone(), free, reserve, would_purge_help: helps.unwrap_or(false) }
+        }
         UploadError::Storage { detail } => Error::Storage { detail },
         UploadError::Unavailable { detail } => unavailable(detail).into(),
         UploadError::Stopping => unavailable("its node is stopping".to_owned()).into(),

@@ -155,7 +155,9 @@ fn write_failure(error: Error) -> Kind {
         }
         Error::TooMany => Kind::TooMany(wire::Empty {}),
         Error::TooLarge => Kind::TooLarge(wire::Empty {}),
-        Error::Full { member, free, reserve } => Kind::Full(wire::Full { region: member.to_string(), free, reserve }),
+        Error::Full { member, free, reserve, would_purge_help } => {
+            Kind::Full(wire::Full { region: member.to_string(), free, reserve, would_purge_help })
+        }
         Error::OwnerUnreachable { member, owner } => {
             Kind::Unreachable(wire::Unreachable { region: member.to_string(), owner: owner.to_string() })
         }
@@ -190,8 +192,8 @@ fn read_failure(kind: Kind) -> Result<Error, MalformedMessage> {
         }
         Kind::TooMany(wire::Empty {}) => Error::TooMany,
         Kind::TooLarge(wire::Empty {}) => Error::TooLarge,
-        Kind::Full(wire::Full { region, free, reserve }) => {
-            Error::Full { member: read_member(&region)?, free, reserve }
+        Kind::Full(wire::Full { region, free, reserve, would_purge_help }) => {
+            Error::Full { member: read_member(&region)?, free, reserve, would_purge_help }
         }
         Kind::Unreachable(wire::Unreachable { region, owner }) => {
             Error::OwnerUnreachable { member: read_member(&region)?, owner: read_member(&owner)? }
@@ -302,7 +304,9 @@ mod tests {
             (digest(), digest())
                 .prop_map(|(expected, actual)| Error::Digest(Box::new(DigestMismatch { expected, actual }))),
             Just(Error::TooMany),
-            (member(), any::<(u64, u64)>()).prop_map(|(member, (free, reserve))| Error::Full { member, free, reserve }),
+            (member(), any::<(u64, u64, bool)>()).prop_map(|(member, (free, reserve, would_purge_help))| {
+                Error::Full { member, free, reserve, would_purge_help }
+            }),
             (member(), member()).prop_map(|(member, owner)| Error::OwnerUnreachable { member, owner }),
             ".{0,20}".prop_map(|detail| Error::Storage { detail }),
             Just(WriteFault::Busy.into()),

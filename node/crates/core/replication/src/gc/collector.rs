@@ -170,7 +170,7 @@ async fn collect(
             return Ok(());
         }
         previous = candidates.clone();
-        let GcCandidates { blob_entries, blobs, tags } = candidates;
+        let GcCandidates { blob_entries, blobs, tags, manifests: _ } = candidates;
         let counts = (blob_entries.len(), blobs.len(), tags.len());
         metadata.writes.propose(Origin::system(), Command::CollectGarbage { blob_entries, blobs }).await?;
         info!(blob_entries = counts.0, blobs = counts.1, deleted_tags = counts.2, "garbage collection proposed");

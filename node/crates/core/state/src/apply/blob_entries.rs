@@ -5,14 +5,15 @@ use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
 use super::{ApplyContext, ApplyResult, require};
-use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL};
+use crate::command::Command;
+use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{BlobEntry, EventData, Repository};
 use crate::table::cluster::Marker;
 use crate::table::content::BodyRow;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
-use crate::table::team::TeamTrash;
+use crate::table::team::{TeamTrash, TrashCounters};
 use crate::table::trash::{self, CountRow};
 use crate::table::{Error, space};
 
@@ -83,8 +84,10 @@ impl ApplyContext<'_> {
         let present = |entry: Option<&BlobEntry>| entry.is_some_and(|entry| entry.present);
         if present(before) != present(after) {
             let size = self.count_blob_entry(repository, digest, present(after))?;
-            if self.state.contains_key(&TeamTrash::Blobs.key(repository, digest))? {
-                self.count_bytes(TeamTrash::Bytes, repository, size, !present(after))?;
+            for counters in TrashCounters::ALL {
+                if self.state.contains_key(&counters.blobs.key(repository, digest))? {
+                    self.count_bytes(counters.bytes, repository, size, !present(after))?;
+                }
             }
             self.update_usage(repository, Some(digest), |used| {
                 used.bytes = if present(after) { used.bytes + size } else { used.bytes.saturating_sub(size) };
@@ -172,12 +175,23 @@ impl ApplyContext<'_> {
         self.write_blob_entry(repository, digest, Some(&before), should_keep.then_some(&after))
     }
 
-    /// Frees the byte quota that a permanently deleted manifest's blobs use. See [`BlobEntry::is_hidden`].
+    /// True for the eviction or purge of a cache, which deletes the layers together with their manifest.
+    pub(super) fn is_shrinking_cache(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        Ok(matches!(self.proposal.command, Command::Remote(_)) && self.state.is_cached(repository.as_str())?)
+    }
+
+    fn should_hide_entries(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        if self.meta.format_level >= SAFE_DEFAULTS_LEVEL {
+            return Ok(!self.is_shrinking_cache(repository)?);
+        }
+        Ok(self.meta.format_level >= NAMESPACES_LEVEL
+            && self.state.quotas_of(repository)?.iter().any(|(_, quota)| quota.allowed.bytes.is_some())
+            && self.state.active_cache_of(repository.as_str())?.is_none())
+    }
+
+    /// Takes a permanently deleted manifest's blobs from clients and quotas. See [`BlobEntry::is_hidden`].
     pub(super) fn hide_idle_entries(&mut self, repository: &RepositoryName, deleted: &BodyRow) -> Result<(), Error> {
-        if self.meta.format_level < NAMESPACES_LEVEL
-            || self.state.quotas_of(repository)?.iter().all(|(_, quota)| quota.allowed.bytes.is_none())
-            || self.state.active_cache_of(repository.as_str())?.is_some()
-        {
+        if !self.should_hide_entries(repository)? {
             return Ok(());
         }
         for (blob, _) in deleted.children.iter().filter(|(_, kind)| kind.blob) {
@@ -203,7 +217,8 @@ impl ApplyContext<'_> {
         // Treat a blob without replicas as unknown, so that the client uploads it again.
         let Some(blob) = self.state.blob(digest)? else { return Err(unknown().into()) };
         let is_only_in_trash = self.state.row(&trash::blob_key(digest))? == Some(CountRow(blob.references));
-        if is_only_in_trash || self.state.holders(digest)?.is_empty() {
+        let is_deleted = blob.references == 0 && self.meta.format_level >= SAFE_DEFAULTS_LEVEL;
+        if is_only_in_trash || is_deleted || self.state.holders(digest)?.is_empty() {
             return Err(unknown().into());
         }
         self.check_blob_quota(to, digest, blob.size)?;
@@ -222,7 +237,8 @@ impl ApplyContext<'_> {
             self.state.blob_entry(repository, digest)?.filter(|entry| entry.present || entry.is_hidden())
         else {
             // Clients delete an image's blobs after its manifest, which has already moved them to the trash.
-            if self.state.contains_key(&trash::entry_key(repository, digest))? {
+            if self.graph(repository).links_trashed_blob(digest)? {
+                self.unlink_trashed_blob(repository, digest)?;
                 return Ok(Outcome::Done);
             }
             return Err(Refusal::UnknownDigests { digests: vec![*digest] }.into());
@@ -230,6 +246,7 @@ impl ApplyContext<'_> {
         require(before.references == 0, Refusal::Referenced)?;
         // Security control: deleted-blob-unlinked
         self.write_blob_entry(repository, digest, Some(&before), None)?;
+        self.unlink_trashed_blob(repository, digest)?;
         self.events.push(EventData::for_content(Kind::BlobDeleted, repository, digest));
         Ok(Outcome::Done)
     }

@@ -67,6 +67,7 @@ impl ApplyContext<'_> {
         }
         self.record_removals(removed)?;
         self.prune_deleted_tags(changes_before)?;
+        self.prune_permanent_deletions(changes_before + self.rules.command_rows_max as u64)?;
         Ok(Outcome::Done)
     }
 

@@ -148,6 +148,7 @@ impl ApplyContext<'_> {
         if validated.existing.is_none() {
             self.change_repository(repository, |row| row.manifests += 1)?;
             self.remove_entry(repository, &Item::manifest(&put.digest))?;
+            self.forget_permanent_deletion(repository, &put.digest)?;
             self.scan_new_manifest(repository, &put.digest)?;
         }
         if let Some(old) = validated.existing.as_ref().and_then(|row| row.subject)

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
+use super::team_trash::counted_bytes;
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Outcome, QuotaResource, Refusal};
@@ -21,14 +22,20 @@ use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::team::TeamTrash;
 
-/// Refuses `added` if it would exceed any quota that covers the repository.
-pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: &Usage) -> Result<(), ApplyError> {
+/// Refuses `added` if it would exceed any quota that covers the repository. The change also takes `from_trash` bytes
+/// out of the default trash.
+pub(super) fn check(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    added: &Usage,
+    from_trash: u64,
+) -> Result<(), ApplyError> {
     if *added == Usage::default() || !state.has_rows(Space::Quotas)? {
         return Ok(());
     }
     let is_new = state.repository(repository)?.is_none_or(|row| is_empty(&row));
     for (prefix, QuotaRow { allowed, used, cursor: _ }) in state.quotas_of(repository)? {
-        let trashed = TeamTrash::Bytes.bytes_under(state, &prefix)?;
+        let trashed = counted_bytes(state, &prefix, allowed.bytes, from_trash)?;
         let limits = [
             (QuotaResource::Bytes, allowed.bytes, used.bytes + trashed, added.bytes),
             (QuotaResource::Manifests, allowed.manifests, used.manifests, added.manifests),
@@ -51,7 +58,7 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
 pub(super) fn can_fit_hidden_entries(state: &impl ReadState, repository: &RepositoryName) -> Result<bool, Error> {
     for (prefix, quota) in state.quotas_of(repository)? {
         let hidden = TeamTrash::HiddenBytes.bytes_under(state, &prefix)?;
-        let total = quota.used.bytes + TeamTrash::Bytes.bytes_under(state, &prefix)? + hidden;
+        let total = quota.used.bytes + counted_bytes(state, &prefix, quota.allowed.bytes, 0)? + hidden;
         if quota.allowed.bytes.is_some_and(|allowed| total > allowed) {
             return Ok(false);
         }
@@ -63,6 +70,14 @@ pub(super) fn can_fit_hidden_entries(state: &impl ReadState, repository: &Reposi
 pub(super) fn counts_blob(state: &impl ReadState, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     Ok(state.blob_entry(repository, digest)?.is_some_and(|entry| entry.present)
         || state.contains_key(&TeamTrash::Blobs.key(repository, digest))?)
+}
+
+pub(super) fn is_in_default_trash(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    blob: &Digest,
+) -> Result<bool, Error> {
+    state.contains_key(&TeamTrash::DefaultBlobs.key(repository, blob))
 }
 
 /// An empty repository keeps its row, but does not count against a quota.
@@ -114,8 +129,10 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let size = if counts_blob(self.state, repository, digest)? { 0 } else { size };
+        let from_trash = if is_in_default_trash(self.state, repository, digest)? { size } else { 0 };
         // A blob that adds no bytes can still create a repository.
-        check(self.state, repository, &Usage { bytes: size, repositories: u64::from(size == 0), ..Usage::default() })
+        let added = Usage { bytes: size, repositories: u64::from(size == 0), ..Usage::default() };
+        check(self.state, repository, &added, from_trash)
     }
 
     /// Applies `change` to every quota whose scan has already counted the item. The item is the digest `entry`, or the

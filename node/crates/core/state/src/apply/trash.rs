@@ -8,8 +8,10 @@
 mod entries;
 pub(crate) mod graph;
 pub(crate) mod jobs;
+pub(crate) mod permanent;
 mod removal;
 pub(crate) mod restore;
+mod selection;
 mod undo;
 
 use std::collections::BTreeMap;
@@ -19,6 +21,7 @@ use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use self::jobs::{IMAGE_COST_MAX, STEP_COST};
 use self::removal::RemovalPlan;
 use self::restore::{RestorePlan, TagAge};
+use self::selection::Selection;
 use super::immutability::Immutability;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::TrashChange;
@@ -166,6 +169,7 @@ impl ApplyContext<'_> {
         self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
         let deletion = self.deletion(repository)?;
         self.discard(repository, &plan, &deletion)?;
+        self.record_deleted_parts(repository, &digest, &plan.manifests)?;
         let mut report = TrashReport { digest: Some(digest), period_ms: deletion.period_ms, ..TrashReport::default() };
         plan.add_to(&mut report);
         Ok(report)
@@ -208,10 +212,10 @@ impl ApplyContext<'_> {
             Reference::Tag(tag) => Item::tag(&digest, tag),
             Reference::Digest(_) => Item::manifest(&digest),
         };
-        plan.start_at(&graph, &named, since)?;
+        plan.selection = Selection::new(&graph, &named, since)?;
         let mut hold_ms = None;
         for item in tags.iter().map(|tag| Item::tag(&digest, tag)).chain([Item::manifest(&digest)]) {
-            if graph.is_deleted_before(&item, plan.tags_since)? {
+            if !plan.selection.includes_tag(&graph, &item)? {
                 continue;
             }
             if graph.undo(&item)?.is_some_and(|undo| undo.is_automatic) {
@@ -240,8 +244,16 @@ impl ApplyContext<'_> {
     }
 
     fn purge_image(&mut self, repository: &RepositoryName, reference: &Reference, since: Revision) -> ReportResult {
-        let ((digest, tags), graph) = (self.trashed_target(repository, reference, since)?, self.graph(repository));
-        let mut plan = RemovalPlan::for_purge(&graph, IMAGE_COST_MAX)?;
+        let graph = self.graph(repository);
+        let deleted = match reference {
+            Reference::Tag(tag) => graph.deleted_target(tag, since)?,
+            Reference::Digest(_) => None,
+        };
+        let (digest, tags) = match deleted {
+            Some(digest) => (digest, Vec::new()),
+            None => self.trashed_target(repository, reference, since)?,
+        };
+        let mut plan = RemovalPlan::for_purge(&graph, since, IMAGE_COST_MAX)?;
         plan.add_item(&graph, Item::manifest(&digest))?;
         tags.iter().try_for_each(|tag| plan.add_item(&graph, Item::tag(&digest, tag)))?;
         let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;

@@ -13,6 +13,7 @@ use domain::{Digest, MemberId, Tag};
 
 use super::attached_tags::companion_subject;
 use super::immutability::Immutability;
+use super::trash::graph::Graph;
 use super::{ApplyError, check_limit, quota, require};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
@@ -94,16 +95,14 @@ pub(super) fn validate_put(
         immutability.check_signature(row)?;
     }
     check_tag_count(state, put, &tags, rules)?;
-    let new_tags = tags.values().filter(|row| row.is_none()).count() as u64;
-    let mut bytes = if has_safeguards && existing.is_none() { put.body.len() as u64 } else { 0 };
-    for child in children.iter().filter(|child| child.is_trashed) {
-        if !quota::counts_blob(state, &put.repository, &child.digest)? {
-            bytes += state.blob(&child.digest)?.map_or(0, |blob| blob.size);
-        }
-    }
-    let added = Usage { bytes, manifests: u64::from(existing.is_none()), tags: new_tags, repositories: 0 };
     if !is_replay {
-        quota::check(state, &put.repository, &added)?;
+        let added = Usage {
+            bytes: if has_safeguards && existing.is_none() { put.body.len() as u64 } else { 0 },
+            manifests: u64::from(existing.is_none()),
+            tags: tags.values().filter(|row| row.is_none()).count() as u64,
+            repositories: 0,
+        };
+        check_quotas(state, put, &children, added)?;
     }
     let (_, placement) = state.effective_placement(put.repository.as_str())?;
     // Such a manifest needs no children at all, and a pull is waiting for it.
@@ -169,7 +168,7 @@ fn resolve_children(
         let stored = entry.as_ref().is_some_and(|entry| entry.present);
         // The client may have seen the blob just before the last image that used it was deleted.
         let is_trashed = entry.is_some_and(|entry| entry.is_hidden())
-            || (!stored && state.contains_key(&trash::entry_key(&put.repository, &digest))?);
+            || (!stored && Graph { state, repository: &put.repository }.links_trashed_blob(&digest)?);
         let holders = if stored || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
             if declared != UNKNOWN_SIZE || !is_schema1(&put.media_type) {
@@ -203,6 +202,27 @@ fn resolve_children(
         Some(refusal) if !policy.sparse && rules.should_check_sizes => Err(refusal.into()),
         _ => Ok(children),
     }
+}
+
+/// Checks `added`, together with the deleted layers that the push brings back.
+fn check_quotas(
+    state: &impl ReadState,
+    put: &PutManifest,
+    children: &[ResolvedChild],
+    mut added: Usage,
+) -> Result<(), ApplyError> {
+    let mut from_trash = 0;
+    for child in children.iter().filter(|child| child.is_trashed) {
+        if quota::counts_blob(state, &put.repository, &child.digest)? {
+            continue;
+        }
+        let size = state.blob(&child.digest)?.map_or(0, |blob| blob.size);
+        added.bytes += size;
+        if quota::is_in_default_trash(state, &put.repository, &child.digest)? {
+            from_trash += size;
+        }
+    }
+    quota::check(state, &put.repository, &added, from_trash)
 }
 
 /// Refuses deleted layers whose quota has gone to other content. A client could otherwise keep any amount, by

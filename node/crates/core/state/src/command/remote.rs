@@ -24,6 +24,8 @@ pub enum Ingest {
         source_ms: Option<u64>,
         /// The tags cause `region-ready` events (format level 14 and later).
         is_announced: bool,
+        /// Pruning skips the default trash. Lower format levels have none, so they can ignore this.
+        is_edge_site: bool,
     },
     /// A client requested content that an import in the cutover phase has not copied yet.
     Fallback {

@@ -341,6 +341,11 @@ fn trash_rows(lines: &mut GoldenLines) {
     lines.row("trash-ceiling", &trash::ceiling_key("team"), &Marker);
     lines.row("trash-entry", &item.key(&name), &EntryRow { deletion: start.clone(), pushed: Revision(4) });
     item.index_keys(&name, &start).iter().for_each(|key| lines.row("trash-index", key, &Marker));
+    let deleted =
+        trash::DeletedManifest { deleted: Revision(9), since_ms: 2, parts: vec![DIGEST], blobs: vec![DIGEST] };
+    lines.row("deleted-manifest", &trash::deleted_key(&name, &DIGEST), &deleted);
+    lines.row("deleted-manifest-time", &deleted.time_key(&name, &DIGEST), &Marker);
+    lines.row("unlinked-blob", &trash::unlinked_key(&name, &DIGEST), &Marker);
     lines.row("trash-link", &trash::entry_key(&name, &DIGEST), &CountRow(2));
     let usage = TrashUsage { manifests: 1, tags: 2, bytes: 3, repository_deleted: Some(Revision(9)) };
     lines.row("trash-usage", &trash::usage_key(&name), &usage);

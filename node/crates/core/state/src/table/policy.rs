@@ -9,8 +9,10 @@ use super::read::ReadState;
 use super::space::{self, Space};
 use super::trash::{PeriodRow, ceiling_key, period_key};
 use crate::codec::impl_row;
-use crate::level::SAFETY_LEVEL;
-use crate::rows::{DeletionRules, OwnSettings, Policy, PolicyLayer, QuotaRow, Retention, RetentionRow, TeamPolicy};
+use crate::level::{DEFAULT_TRASH_MS, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};
+use crate::rows::{
+    DeletionRules, OwnSettings, Policy, PolicyLayer, QuotaRow, Retention, RetentionRow, TeamPolicy, TeamPolicyRow,
+};
 
 impl_row!(OwnSettings { durability, sparse, immutable_tags });
 
@@ -99,15 +101,36 @@ pub(crate) trait ReadPolicies: ReadState {
     fn deletion_rules(&self, name: &str) -> Result<DeletionRules, Error> {
         // Nothing may stop a removal halfway, and no rule may delete images that belong in the trash.
         if let Some((_, removal)) = self.namespace_removal(name)? {
-            let is_cached = self.cache_of(name)?.is_some_and(|(_, row)| row.upstream.is_some() || row.is_purging);
-            let trash_ms = if is_cached { 0 } else { removal.trash_ms };
+            let trash_ms = if self.is_cached(name)? { 0 } else { removal.trash_ms };
             return Ok(DeletionRules { trash_ms, ..DeletionRules::default() });
         }
         let mut rules = DeletionRules::combine(&self.policy_layers(name)?);
         if rules.trash_ms > 0 && self.is_trash_forbidden(name)? {
             rules.trash_ms = 0;
+        } else if rules.trash_ms == 0 && self.has_default_trash(name)? {
+            rules.trash_ms = DEFAULT_TRASH_MS;
         }
         Ok(rules)
+    }
+
+    /// True in a cache, also while it is purged.
+    fn is_cached(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.cache_of(name)?.is_some_and(|(_, row)| row.upstream.is_some() || row.is_purging))
+    }
+
+    /// True if nobody has chosen a trash period for `name`, or turned its trash off. The default is no layer, so that
+    /// any choice replaces it.
+    fn has_default_trash(&self, name: &str) -> Result<bool, Error> {
+        if !self.is_level_active(SAFE_DEFAULTS_LEVEL)? || self.nearest::<PeriodRow>(name, period_key)?.is_some() {
+            return Ok(false);
+        }
+        for prefix in Policy::prefixes(name).filter(|prefix| !prefix.is_empty()) {
+            let team: Option<TeamPolicyRow> = self.row(&named(Space::TeamPolicies, prefix))?;
+            if team.is_some_and(|row| row.policy.trash_ms.is_some()) {
+                return Ok(false);
+            }
+        }
+        Ok(!self.is_cached(name)? && self.namespace_removal(name)?.is_none())
     }
 
     fn is_trash_forbidden(&self, name: &str) -> Result<bool, Error> {

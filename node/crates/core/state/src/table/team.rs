@@ -65,6 +65,29 @@ pub(crate) enum TeamTrash {
     DeletedBlobs = 7,
     /// `prefix` → the size of the deleted blobs whose owner is below.
     DeletedBytes = 8,
+    /// Like the first three, for the manifests that have the default trash period.
+    DefaultBytes = 9,
+    DefaultManifests = 10,
+    DefaultBlobs = 11,
+}
+
+/// The rows that count one kind of trash for quotas.
+#[derive(Clone, Copy)]
+pub(crate) struct TrashCounters {
+    pub(crate) bytes: TeamTrash,
+    pub(crate) manifests: TeamTrash,
+    pub(crate) blobs: TeamTrash,
+}
+
+impl TrashCounters {
+    pub(crate) const TEAM: Self =
+        TrashCounters { bytes: TeamTrash::Bytes, manifests: TeamTrash::Manifests, blobs: TeamTrash::Blobs };
+    pub(crate) const DEFAULT: Self = TrashCounters {
+        bytes: TeamTrash::DefaultBytes,
+        manifests: TeamTrash::DefaultManifests,
+        blobs: TeamTrash::DefaultBlobs,
+    };
+    pub(crate) const ALL: [Self; 2] = [Self::TEAM, Self::DEFAULT];
 }
 
 impl TeamTrash {
@@ -76,7 +99,7 @@ impl TeamTrash {
         KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).digest(digest)
     }
 
-    /// The key of a prefix's counter in `Bytes`, `HiddenBytes` or `DeletedBytes`.
+    /// The key of a prefix's counter in one of the `…Bytes` variants.
     pub(crate) fn prefix_key(self, prefix: &str) -> Vec<u8> {
         KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).raw(prefix.as_bytes()).build()
     }

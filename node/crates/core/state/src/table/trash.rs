@@ -26,6 +26,12 @@ pub(crate) enum Index {
     Blobs = 6,
     /// `revision of the last step` → job.
     FinishedJobs = 7,
+    /// `repository ‖ digest` → [`DeletedManifest`].
+    Deleted = 8,
+    /// `cluster time ‖ repository ‖ digest` → empty.
+    DeletedByTime = 9,
+    /// `repository ‖ digest` → empty, for a trash blob entry whose blob a client has deleted too.
+    Unlinked = 10,
 }
 
 impl Index {
@@ -94,6 +100,10 @@ pub(crate) fn entry_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8>
     KeyBuilder::new(Space::TrashBlobEntries).repository(repository).digest(digest).build()
 }
 
+pub(crate) fn unlinked_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    Index::Unlinked.key().repository(repository).digest(digest).build()
+}
+
 pub(crate) fn blob_key(digest: &Digest) -> Vec<u8> {
     Index::Blobs.key().digest(digest).build()
 }
@@ -104,6 +114,14 @@ pub(crate) fn usage_key(repository: &RepositoryName) -> Vec<u8> {
 
 pub(crate) fn job_key(repository: &RepositoryName) -> Vec<u8> {
     KeyBuilder::new(Space::TrashJobs).repository(repository).build()
+}
+
+pub(crate) fn deleted_prefix(repository: &RepositoryName) -> Vec<u8> {
+    Index::Deleted.key().repository(repository).build()
+}
+
+pub(crate) fn deleted_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    Index::Deleted.key().repository(repository).digest(digest).build()
 }
 
 /// A trash period in milliseconds. 0 turns the trash off.
@@ -140,6 +158,23 @@ impl TrashedManifest {
     }
 }
 
+/// What a purge needs to know about a manifest that was deleted permanently.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeletedManifest {
+    pub(crate) deleted: Revision,
+    /// Cluster time.
+    pub(crate) since_ms: u64,
+    /// Its child manifests, and the attachments that were deleted with it.
+    pub(crate) parts: Vec<Digest>,
+    pub(crate) blobs: Vec<Digest>,
+}
+
+impl DeletedManifest {
+    pub(crate) fn time_key(&self, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+        Index::DeletedByTime.key().u64(self.since_ms).repository(repository).digest(digest).build()
+    }
+}
+
 impl BodyRow {
     /// The children that may be manifests. A child that was missing at the push may have arrived since.
     pub(crate) fn manifests(&self) -> impl Iterator<Item = Digest> {
@@ -171,6 +206,7 @@ impl_row!(CountRow(_));
 impl_row!(Deletion { revision, at_ms, actor, period_ms });
 impl_row!(EntryRow { deletion, pushed });
 impl_row!(TrashedManifest { row, body, annotations, blobs });
+impl_row!(DeletedManifest { deleted, since_ms, parts, blobs });
 impl_row!(TrashUsage { manifests, tags, bytes, repository_deleted });
 impl_row!(TagSample { count, names });
 impl_row!(TrashReport { digest, manifests, tags, skipped, missing, period_ms, job });

@@ -347,7 +347,8 @@ impl Forecaster<'_> {
     fn list_planned_evictions(&mut self) -> Result<(), Error> {
         for rule in &self.rules {
             for Eviction { repository, manifests, .. } in self.view.plan_eviction(rule)? {
-                let has_trash = Graph { state: &self.view.rows, repository: &repository }.period_ms()? > 0;
+                let has_trash = Graph { state: &self.view.rows, repository: &repository }.period_ms()? > 0
+                    && !self.view.has_default_trash(repository.as_str())?;
                 let outcome = outcome(&self.view.rows, &repository, has_trash)?;
                 for digest in manifests {
                     for tag in self.view.rows.tags_of(&repository, &digest)?.into_iter().map(Some).chain([None]) {

@@ -40,7 +40,6 @@ impl View {
     }
 
     /// Returns `None` if the member has no open store.
-    #[cfg(test)]
     pub(crate) fn storage_of(&self, member: MemberId) -> Result<Option<domain::StorageKind>, Error> {
         let buckets = self.rows.buckets()?;
         let open = self.stores()?.into_iter().find(|store| store.member == member && store.open);

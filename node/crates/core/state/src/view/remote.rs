@@ -140,6 +140,19 @@ impl View {
         Ok(self.rows.contains_key(&Tombstone::Repository.key(job.created, repository))?)
     }
 
+    /// True if the blob's images were deleted here during an import, and no other manifest references it.
+    pub fn is_blob_deleted(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        if self.blob_entry(repository, digest)?.is_some_and(|entry| !entry.is_hidden()) {
+            return Ok(false);
+        }
+        for (_, job) in self.rows.active_imports()? {
+            if self.rows.contains_key(&Tombstone::Manifest(digest).key(job.created, repository))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns why clients cannot push to a repository, if it is a cache or an import is still copying it.
     pub fn push_refusal(&self, repository: &RepositoryName) -> Result<Option<Refusal>, Error> {
         Ok(apply::push_refusal(&self.rows, repository)?)

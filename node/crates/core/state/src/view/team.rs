@@ -6,11 +6,13 @@ use domain::RepositoryName;
 
 use super::{Error, View};
 use crate::access::covers;
+use crate::apply::team_trash::counted_bytes;
 use crate::rows::Description;
 use crate::table::identity::named;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode};
 use crate::table::space::{self, Space};
-use crate::table::team::{OwnerRow, TeamTrash, description_key, owner_key};
+use crate::table::team::{OwnerRow, description_key, owner_key};
 
 impl View {
     /// `None` if the repository has no description, or does not exist.
@@ -20,7 +22,8 @@ impl View {
 
     /// The part of a quota's usage that purging the trash frees.
     pub fn team_trash_bytes(&self, prefix: &str) -> Result<u64, Error> {
-        Ok(TeamTrash::Bytes.bytes_under(&self.rows, prefix)?)
+        let allowed = self.rows.quota(prefix)?.and_then(|row| row.allowed.bytes);
+        Ok(counted_bytes(&self.rows, prefix, allowed, 0)?)
     }
 
     /// Whether a team, rather than an operator, last changed or deleted each setting under a prefix. The key is the

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use domain::{Digest, Reference, RepositoryName, Revision, Tag};
+use domain::{Digest, MemberId, Reference, RepositoryName, Revision, StorageKind, Tag};
 use kv::database::Snapshot;
 
 use super::{Error, View};
@@ -10,9 +10,10 @@ use crate::apply::attached_tags::companion_subject;
 use crate::apply::trash::graph::Graph;
 use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::{expired_items, jobs};
-use crate::level::{Rules, rules};
+use crate::level::{DEFAULT_TRASH_MS, Rules, SAFE_DEFAULTS_LEVEL, rules};
 use crate::outcome::Refusal;
 use crate::rows::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode_entries};
 use crate::table::space::{KeyBuilder, Space};
 use crate::table::trash::{self, CountRow, Index, Item, PeriodRow, TrashJob};
@@ -22,6 +23,8 @@ const IMAGE_COST_MAX: usize = 8_192;
 /// The most tags and manifests whose restore or purge is planned in memory for a preview.
 const PLANNED_ITEMS_MAX: u64 = if cfg!(test) { 1_100 } else { 100_000 };
 const PAGE_ROWS: usize = 1_000;
+/// A purge that frees less than this is no help to a full disk.
+const USEFUL_PURGE_BYTES: u64 = 64 * 1024;
 
 /// A trashed image with its trashed parts, or a trashed tag of a live image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,10 +57,44 @@ impl View {
         Ok(rules(active).ok_or(crate::table::Error::UnsupportedLevel { active })?)
     }
 
-    /// The operators' trash period of a repository or prefix, and its source. 0 and `None` both mean no trash.
+    /// The operators' trash period of a repository or prefix, and its source. `None` if they chose none.
     pub fn trash_period(&self, name: &str) -> Result<(String, Option<u64>), Error> {
         let nearest = self.rows.nearest(name, trash::period_key)?;
         Ok(nearest.map(|(prefix, PeriodRow(period_ms))| (prefix, Some(period_ms))).unwrap_or_default())
+    }
+
+    /// The period that applies where nobody has chosen one, except in caches. 0 until an upgrade has finished.
+    pub fn default_trash_ms(&self) -> Result<u64, Error> {
+        Ok(if self.rows.is_level_active(SAFE_DEFAULTS_LEVEL)? { DEFAULT_TRASH_MS } else { 0 })
+    }
+
+    /// False until an upgrade has finished.
+    pub fn can_purge_permanent_deletions(&self) -> Result<bool, Error> {
+        Ok(self.rows.is_level_active(SAFE_DEFAULTS_LEVEL)?)
+    }
+
+    /// True if the default period applies to a repository or prefix.
+    pub fn has_default_trash(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.rows.has_default_trash(name)?)
+    }
+
+    /// True if a member's disk has blobs that only the trash keeps. Reads a sample of the trash.
+    pub fn would_purge_free_space(&self, member: MemberId) -> Result<bool, Error> {
+        if self.storage_of(member)? != Some(StorageKind::Disk) {
+            return Ok(false);
+        }
+        let mut bytes = 0;
+        for (digest, CountRow(entries)) in self.rows.list(&Index::Blobs.key().build(), None, PAGE_ROWS)? {
+            if let Some(blob) = self.blob(&digest)?.filter(|blob| blob.references == entries)
+                && self.holders(&digest)?.iter().any(|holder| holder.is_local_to(member))
+            {
+                bytes += blob.size;
+            }
+            if bytes >= USEFUL_PURGE_BYTES {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub fn trash_usage(&self, repository: &RepositoryName) -> Result<TrashUsage, Error> {

@@ -147,8 +147,8 @@ fn read_worker(message: log::WorkerChange) -> Result<WorkerChange, Error> {
 pub(super) fn ingest(value: Ingest) -> log::Ingest {
     let source = match value {
         Ingest::Cache { upstream } => Source::Cache(upstream),
-        Ingest::Import { job, claim, source_ms, is_announced } => {
-            Source::Worker(log::ImportIngest { job, claim: claim.0, source_ms, is_announced })
+        Ingest::Import { job, claim, source_ms, is_announced, is_edge_site } => {
+            Source::Worker(log::ImportIngest { job, claim: claim.0, source_ms, is_announced, is_edge_site })
         }
         Ingest::Fallback { job } => Source::Fallback(job),
     };
@@ -158,8 +158,8 @@ pub(super) fn ingest(value: Ingest) -> log::Ingest {
 pub(super) fn read_ingest(message: log::Ingest) -> Result<Ingest, Error> {
     Ok(match message.source.ok_or(Error::NewerRelease)? {
         Source::Cache(upstream) => Ingest::Cache { upstream },
-        Source::Worker(log::ImportIngest { job, claim, source_ms, is_announced }) => {
-            Ingest::Import { job, claim: Revision(claim), source_ms, is_announced }
+        Source::Worker(log::ImportIngest { job, claim, source_ms, is_announced, is_edge_site }) => {
+            Ingest::Import { job, claim: Revision(claim), source_ms, is_announced, is_edge_site }
         }
         Source::Fallback(job) => Ingest::Fallback { job },
     })

@@ -109,9 +109,13 @@ fn confine(context: &Context, mut change: TrashChange) -> Result<TrashChange, Er
     else {
         return Ok(change);
     };
-    if *action != TrashAction::Delete
-        && let Some(start) = context.visibility().trash_start(view, repository)?
-    {
+    let start = match action {
+        TrashAction::Delete => None,
+        TrashAction::Restore => context.visibility().trash_start(view, repository)?,
+        // A purge also finds permanent deletions, which can be older than the trash.
+        TrashAction::Purge => context.visibility().first_visible(view, repository, Revision(0))?,
+    };
+    if let Some(start) = start {
         let default = view.trash_usage(repository)?.repository_deleted;
         *since = since.or(default.filter(|_| is_whole && *action == TrashAction::Restore)).max(Some(start));
     }
@@ -207,7 +211,8 @@ async fn run(services: &Services, origin: Origin, target: &Target, change: Trash
         }
         await_durability(services, &target.repository, revision).await?;
     }
-    Ok(target.describe(revision, report, is_dry_run))
+    let operation = target.describe(revision, report, is_dry_run);
+    Ok(if is_dry_run { operation } else { target.with_next_steps(&services.metadata.local_view()?, operation) })
 }
 
 async fn propose(

@@ -377,7 +377,10 @@ impl Batch<'_> {
     fn check_blobs(&mut self, repository: &RepositoryName, rows: BlobPage, answers: &Answers) {
         self.response.blobs += rows.count;
         let describe = |digest: &Digest, problem: &str| {
-            if rows.trashed.contains(digest) { format!("{problem} (in the trash)") } else { problem.to_owned() }
+            if !rows.trashed.contains(digest) {
+                return problem.to_owned();
+            }
+            format!("{problem} (in the trash); if it is not needed, run `cluster-cli trash purge {repository}`")
         };
         for digest in &rows.lost {
             self.report_problem(repository, digest, None, &describe(digest, "no active region holds a replica"));

@@ -124,6 +124,7 @@ pub fn policies(
     let quotas = name.map_or_else(|| view.quotas(), |name| view.quotas_of(name))?;
     // A cache has no trash, whatever the policies say.
     let is_cached = name.is_some_and(|name| policy::ancestors(name.as_str()).any(|above| all.caches.contains(above)));
+    let default_trash_ms = default_trash_of(view, name)?;
     let show = |prefix: &String| {
         let resolved = all.resolved(prefix);
         let mut sources = all.sources(prefix);
@@ -146,7 +147,7 @@ pub fn policies(
             retention: retention_prefix.and(resolved.retention).map(Into::into),
             retention_prefix: retention_prefix.unwrap_or_default().to_owned(),
             placement_prefix: source(Setting::Placement).unwrap_or_default().to_owned(),
-            trash_ms: source(Setting::Trash).and(resolved.trash_ms).filter(|_| !is_cached),
+            trash_ms: source(Setting::Trash).and(resolved.trash_ms).filter(|_| !is_cached).or(default_trash_ms),
             trash_prefix: source(Setting::Trash).unwrap_or_default().to_owned(),
             schema1: resolved.schema1.filter(|_| is_shown(Setting::Schema1)),
             scan: resolved.scan.filter(|_| is_shown(Setting::Scan)),
@@ -162,11 +163,18 @@ pub fn policies(
         next,
         next_retention_ms: None,
         caches: all.caches.iter().cloned().collect(),
+        default_trash_ms: all.default_trash_ms,
         // Without this, the CLI of 853f3a62 copies inherited values into each policy.
         inherits_all: true,
         effective: name.map(|name| effective_if_other(view, name.as_str(), &teams)).transpose()?.flatten(),
         teams: teams.into_iter().map(|layer| team_to_api(layer.prefix, team::to_settings(layer.settings))).collect(),
     })
+}
+
+/// The default trash period, if it applies to a single repository. A listing must not show it as a stored setting.
+fn default_trash_of(view: &View, name: Option<&RepositoryName>) -> Result<Option<u64>, StateError> {
+    let Some(name) = name else { return Ok(None) };
+    view.has_default_trash(name.as_str())?.then(|| view.default_trash_ms()).transpose()
 }
 
 /// Reduces the policies of operators and of teams to one page of their prefixes. Returns the next page's cursor.

@@ -22,7 +22,7 @@ pub struct RestoreInput {
 #[derive(Deserialize, JsonSchema)]
 pub struct PurgeInput {
     pub repository: String,
-    /// A tag or a digest. Without it, all of the repository's trash is purged.
+    /// A deleted tag or digest. Without it, everything that was deleted from the repository is purged.
     pub reference: Option<String>,
 }
 

@@ -59,7 +59,9 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Html {
             }
             td.nowrap {
                 (trash(effective.trash_ms))
-                @if settings.trash_ms.is_none() { span.sub { "inherited" } }
+                @if settings.trash_ms.is_none() {
+                    span.sub { @if policy.sources.contains_key("trash") { "inherited" } @else { "default" } }
+                }
             }
             td { (parts::row_buttons(request.can_operate(), subject, buttons)) }
         }

@@ -133,7 +133,7 @@ pub(crate) fn immutable_tags_field(globs: &[String]) -> Field {
 pub(crate) fn trash_field(period_ms: Option<u64>) -> Field {
     Field::text("trash", "Trash")
         .values(period_ms.map(|ms| if ms == 0 { "off".to_owned() } else { exact_duration(ms) }))
-        .help("How long deleted images can be restored, such as `7d`, or `off`.")
+        .help("How long deleted images can be restored, such as `30d`, or `off`. The default is 7 days.")
         .half()
 }
 
@@ -145,7 +145,7 @@ fn protection_fields(settings: &PolicySettings, has_parent: bool) -> Vec<Field> 
     let mut fields = vec![
         Field::heading("Protection"),
         immutable_tags_field(globs).placeholder(if has_parent { INHERIT.1 } else { "None" }),
-        trash_field(settings.trash_ms).placeholder(if has_parent { INHERIT.1 } else { "off" }),
+        trash_field(settings.trash_ms).placeholder(if has_parent { INHERIT.1 } else { "Default" }),
         Field::select("sparse", "Sparse manifests", sparse.chain([("false", "Refuse"), ("true", "Accept")]))
             .values(settings.sparse)
             .help("Manifests that refer to missing content.")

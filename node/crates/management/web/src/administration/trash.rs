@@ -11,6 +11,8 @@ use super::{input, parts};
 use crate::{Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 pub(crate) const SUBTITLE: &str = "Deleted images, tags and repositories that can still be restored.";
+pub(crate) const EMPTY_EXPLANATION: &str =
+    "Deleted images wait here for 7 days, unless a policy sets another period or turns the trash off.";
 const RESTORE: &str = "/console/trash/restore";
 const PURGE: &str = "/console/trash/purge";
 
@@ -70,10 +72,8 @@ fn empty(request: &PageRequest, prefix: &str) -> Html {
         let (title, all) = (format!("Nothing from `{prefix}` is in the trash"), ui::button("Show all", parts::TRASH));
         return ui::empty(Icon::SEARCH, &title, "The filter takes the full name of a namespace or repository.", all);
     }
-    let explanation = "Deleted images wait here if their namespace's policy has a trash period. \
-                       Without one, a deletion is permanent.";
     let policies = html! { @if request.can_view() { a href=(parts::POLICIES) { "See the policies" } } };
-    ui::empty(Icon::TRASH, "The trash is empty", explanation, policies)
+    ui::empty(Icon::TRASH, "The trash is empty", EMPTY_EXPLANATION, policies)
 }
 
 /// The name as the CLI takes it. An empty reference selects the whole repository.

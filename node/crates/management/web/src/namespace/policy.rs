@@ -65,7 +65,7 @@ fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Html {
 
 fn own(settings: &TeamSettings) -> Html {
     if *settings == TeamSettings::default() {
-        let explanation = "Set a policy to delete old tags, protect releases or keep deleted images in the trash.";
+        let explanation = "Set a policy to delete old tags, protect releases or choose another trash period.";
         return ui::empty(Icon::SLIDERS, "Your team has set nothing", explanation, html! {});
     }
     ui::facts([

@@ -10,9 +10,8 @@ use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let found = trash::list(&request, &namespace).await?;
-    let explanation = "Deleted images wait here if the policy has a trash period. Otherwise a deletion is permanent.";
     let policy = ui::button("Show the policy", &NamespaceTab::POLICY.url(&namespace));
-    let empty = ui::empty(Icon::TRASH, "The trash is empty", explanation, policy);
+    let empty = ui::empty(Icon::TRASH, "The trash is empty", trash::EMPTY_EXPLANATION, policy);
     let body = html! { (trash::summary(&found)) (trash::panel(&request, &found, empty)) };
     Ok(frame::page(&namespace, NamespaceTab::TRASH, body).subtitle(trash::SUBTITLE))
 }

@@ -160,7 +160,9 @@ fn deletion(change: api::Change<TrashOperation>, size: Option<ContentSize>) -> O
         }
     };
     let undo = html! {
-        @if operation.trash_ms == 0 {
+        @if operation.trash_ms == 0 && operation.manifests == 0 {
+            "The trash is off for this repository. Tag the image again, which keeps its digest."
+        } @else if operation.trash_ms == 0 {
             strong { "Not possible." } " The trash is off for this repository."
         } @else {
             a href=(ui::url("/console/trash", &[("prefix", &operation.repository)])) { "Restore it from the trash" }
@@ -170,7 +172,14 @@ fn deletion(change: api::Change<TrashOperation>, size: Option<ContentSize>) -> O
     let size = size.map(
         |size| html! { (ui::size(size.bytes)) ", of which " (ui::size(size.shared_bytes)) " is shared and stays" },
     );
-    let facts = [("Tags", tags)].into_iter().chain(size.map(|size| ("Size", size))).chain([("Undo", undo)]);
+    let mut facts = vec![("Tags", tags)];
+    facts.extend(size.map(|size| ("Size", size)));
+    facts.push(("Undo", undo));
+    if operation.purge_command.is_some() {
+        let reference = operation.digest.as_deref().unwrap_or_default();
+        let url = ui::url("/console/trash/purge", &[("repository", &operation.repository), ("reference", reference)]);
+        facts.push(("Space", html! { "An admin can " a href=(url) { "free it now" } ", which is permanent." }));
+    }
     let outcome = Outcome::new(&operation.summary, change.command).details(ui::facts(facts));
     outcome.next("Continue", ui::repository_url(&operation.repository))
 }

@@ -162,7 +162,7 @@ pub(super) async fn retention(region: &Region, login: &str, shape: Shape, writer
     };
     let work = async {
         let set = async {
-            run_command(region, &["policy", "set", "", "--gc-grace", "20s", "--yes"]).await?;
+            run_command(region, &["policy", "set", "", "--gc-grace", "20s", "--trash", "off", "--yes"]).await?;
             time_command(region, &["policy", "set", PREFIX, "--retention", &rule, "--yes"]).await
         };
         if !table.add("`policy set --retention`, with its preview", set.await) {

@@ -71,7 +71,7 @@ impl LocalSessions {
         if status.committed.is_some() {
             return Ok(());
         }
-        let storage = |error| map_upload_error(error, &self.metadata.member());
+        let storage = |error| map_upload_error(error, &self.metadata);
         let file = self.blobs.read_upload(id.key).await.map_err(storage)?;
         if self.blobs.staged_upload_bytes(id.key).await > MOVED_BYTES_MAX
             || file.as_ref().is_some_and(|file| !file.is_whole())
@@ -109,12 +109,12 @@ impl LocalSessions {
         let operation = async move {
             let guard = local.lock_session(id, RequestKind::Chunk, LOCK_TIMEOUT).await?;
             if local.handover.is_stopping.load(Ordering::SeqCst) {
-                return Err(map_upload_error(UploadError::Stopping, &local.metadata.member()));
+                return Err(map_upload_error(UploadError::Stopping, &local.metadata));
             }
             local.handover.arriving.lock().insert(id.key);
             let received = local.receive(id.key, repository, tenant, length, guard.wrap_body(body)).await;
             local.handover.arriving.lock().remove(&id.key);
-            received.map_err(|error| map_upload_error(error, &local.metadata.member()))
+            received.map_err(|error| map_upload_error(error, &local.metadata))
         };
         self.run_to_completion("adopt upload", operation).await
     }
@@ -146,7 +146,7 @@ impl LocalSessions {
         let Uploader { client, tenant } = uploader.clone();
         match self.blobs.create_upload_with_key(id.key, repository.clone(), Some(client), tenant).await {
             Ok(_) | Err(UploadError::Busy { .. }) => Ok(()),
-            Err(error) => Err(map_upload_error(error, &self.metadata.member())),
+            Err(error) => Err(map_upload_error(error, &self.metadata)),
         }
     }
 }

@@ -11,12 +11,13 @@ use crate::apply::namespace_removal::check_not_removed;
 use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{Command, Ingest, PutManifest, TrashChange};
-use crate::level::{REMOTE_LEVEL, SAFETY_LEVEL};
+use crate::level::{REMOTE_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Refusal, RemoteRefusal};
 use crate::rows::{ImportJob, ImportPhase, TagOwnership, TagRow, TrashAction};
 use crate::table::Error;
 use crate::table::cache::CacheRow;
 use crate::table::cluster::Marker;
+use crate::table::content::BodyRow;
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::remote::{FlagRow, ReadRemotes as _, Section, Tombstone, imported_key, restore_point};
@@ -329,6 +330,19 @@ impl<'a> ApplyContext<'a> {
             }
         }
         Ok(jobs)
+    }
+
+    /// Keeps a cutover from fetching the layers of a deleted manifest from its source again.
+    pub(in crate::apply) fn add_layer_tombstones(
+        &mut self,
+        repository: &RepositoryName,
+        deleted: &BodyRow,
+    ) -> Result<(), Error> {
+        if self.meta.format_level < SAFE_DEFAULTS_LEVEL || !self.state.has_rows(Space::ActiveImports)? {
+            return Ok(());
+        }
+        let mut blobs = deleted.children.iter().filter(|(_, kind)| kind.blob);
+        blobs.try_for_each(|(blob, _)| self.add_tombstone(repository, Tombstone::Manifest(blob)))
     }
 
     /// Records a deletion by a client or an operator. Pruning, retention and eviction leave no tombstones.

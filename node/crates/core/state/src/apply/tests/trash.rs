@@ -1,7 +1,10 @@
 //! Tests of soft delete, with helpers that check the invariants after every trash command.
 
+mod default_period;
 mod images;
 mod jobs;
+mod one_deletion;
+mod permanent;
 mod quota;
 mod rules;
 mod signatures;

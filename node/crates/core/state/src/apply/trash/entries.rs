@@ -5,12 +5,15 @@ use domain::{Digest, RepositoryName, Tag};
 use super::graph::{Graph, RELATED_MAX};
 use crate::apply::ApplyContext;
 use crate::apply::retention::last_push;
-use crate::apply::team_trash::is_team_period;
-use crate::level::{MANAGEMENT_LEVEL, SAFETY_LEVEL};
+use crate::apply::team_trash::counters_for;
+use crate::command::{Command, Ingest};
+use crate::level::{DEFAULT_TRASH_MS, MANAGEMENT_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};
 use crate::rows::{Deletion, Manifest, TagRow, TrashUsage};
 use crate::table::cluster::Marker;
 use crate::table::content::ReferrerRow;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
+use crate::table::team::TrashCounters;
 use crate::table::trash::{self, CountRow, EntryRow, Index, Item, TrashedManifest};
 use crate::table::undo::undo_key;
 use crate::table::{Batch, Error, pulls, space};
@@ -27,7 +30,15 @@ impl ApplyContext<'_> {
     /// Describes a deletion by the current command under the repository's policy.
     pub(in crate::apply) fn deletion(&self, repository: &RepositoryName) -> Result<Deletion, Error> {
         let (at_ms, actor) = (self.proposal.wall_ms, self.stored_actor()?);
-        Ok(Deletion { revision: self.index, at_ms, actor, period_ms: self.graph(repository).period_ms()? })
+        let period_ms = if self.skips_default_trash(repository)? { 0 } else { self.graph(repository).period_ms()? };
+        Ok(Deletion { revision: self.index, at_ms, actor, period_ms })
+    }
+
+    /// True if nobody has asked for a trash, and the command exists to free space: eviction, or pruning at an edge site.
+    fn skips_default_trash(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        let frees_space = matches!(self.proposal.command, Command::Remote(_))
+            || matches!(self.ingest(), Some(Ingest::Import { is_edge_site: true, .. }));
+        Ok(frees_space && self.state.has_default_trash(repository.as_str())?)
     }
 
     /// Describes the deletion of a manifest by retention or eviction. It stays restorable for as long as a trashed tag,
@@ -45,9 +56,13 @@ impl ApplyContext<'_> {
         let mut owners = graph.trashed_relatives(Index::Parents, digest, RELATED_MAX)?;
         owners.extend(self.state.manifest(repository, digest)?.and_then(|row| row.subject));
         let tags = graph.trashed_tags(digest)?;
+        let skips_default = self.skips_default_trash(repository)?;
         for item in tags.iter().map(|tag| Item::tag(digest, tag)).chain(owners.iter().map(Item::manifest)) {
             let period_ms = graph.entry(&item)?.map_or(0, |entry| entry.deletion.period_ms);
-            deletion.period_ms = deletion.period_ms.max(period_ms);
+            // Retention usually deletes the tags first, so their trash would keep a size limit from freeing anything.
+            if !(skips_default && period_ms == DEFAULT_TRASH_MS) {
+                deletion.period_ms = deletion.period_ms.max(period_ms);
+            }
         }
         Ok(deletion)
     }
@@ -77,10 +92,7 @@ impl ApplyContext<'_> {
         deletion: &Deletion,
     ) -> Result<(), Error> {
         if deletion.period_ms == 0 {
-            let body = self.state.body(repository, digest)?;
-            self.remove_manifest(repository, digest, row, untagged_since_ms)?;
-            body.map_or(Ok(()), |body| self.hide_idle_entries(repository, &body))?;
-            return self.forget_manifest(repository, digest).map(drop);
+            return self.delete_permanently(repository, (digest, row), untagged_since_ms);
         }
         let Some(body) = self.state.body(repository, digest)? else { return Ok(()) };
         let (mut blobs, mut bytes) = (Vec::new(), row.size);
@@ -109,11 +121,27 @@ impl ApplyContext<'_> {
                 self.write_blob_entry(repository, blob, Some(&entry), None)?;
             }
         }
+        self.add_layer_tombstones(repository, &trashed.body)?;
         // Security control: team-trash-counts
-        if is_team_period(self.state, repository.as_str(), deletion.period_ms)? {
-            self.count_team_trash(repository, digest, &trashed, true)?;
+        if let Some(counters) = counters_for(self.state, repository.as_str(), deletion.period_ms)? {
+            self.count_trash(counters, repository, (digest, &trashed), true)?;
         }
         Ok(())
+    }
+
+    fn delete_permanently(
+        &mut self,
+        repository: &RepositoryName,
+        (digest, row): (&Digest, &Manifest),
+        untagged_since_ms: Option<u64>,
+    ) -> Result<(), Error> {
+        let body = self.state.body(repository, digest)?;
+        self.remove_manifest(repository, digest, row, untagged_since_ms)?;
+        let Some(body) = body else { return self.forget_manifest(repository, digest).map(drop) };
+        self.hide_idle_entries(repository, &body)?;
+        self.add_layer_tombstones(repository, &body)?;
+        let documents = self.forget_manifest(repository, digest)?;
+        self.record_permanent_deletion(repository, (digest, &body), documents)
     }
 
     fn insert_entry(&mut self, repository: &RepositoryName, item: &Item, entry: &EntryRow) -> Result<(), Error> {
@@ -140,7 +168,9 @@ impl ApplyContext<'_> {
         let Some(trashed) = self.state.row::<TrashedManifest>(&key)? else { return Ok(Vec::new()) };
         self.state.delete(key)?;
         trashed.index_keys(repository, &item.digest).into_iter().try_for_each(|key| self.state.delete(key))?;
-        self.count_team_trash(repository, &item.digest, &trashed, false)?;
+        for counters in TrashCounters::ALL {
+            self.count_trash(counters, repository, (&item.digest, &trashed), false)?;
+        }
         let mut bytes = trashed.row.size;
         for blob in &trashed.blobs {
             bytes += self.count_trash_reference(repository, blob, false)?;
@@ -178,11 +208,27 @@ impl ApplyContext<'_> {
         blob: &Digest,
         is_added: bool,
     ) -> Result<u64, Error> {
-        if self.change_count(trash::entry_key(repository, blob), 1, is_added)? != u64::from(is_added) {
+        let count = self.change_count(trash::entry_key(repository, blob), 1, is_added)?;
+        if (is_added || count == 0) && self.state.contains_key(&trash::unlinked_key(repository, blob))? {
+            self.state.delete(trash::unlinked_key(repository, blob))?;
+        }
+        if count != u64::from(is_added) {
             return Ok(0);
         }
         self.change_count(trash::blob_key(blob), 1, is_added)?;
         self.count_blob_entry(repository, blob, is_added)
+    }
+
+    /// Makes a blob unknown to clients, as its deletion must. The trash keeps it for a restore.
+    pub(in crate::apply) fn unlink_trashed_blob(
+        &mut self,
+        repository: &RepositoryName,
+        blob: &Digest,
+    ) -> Result<(), Error> {
+        if self.meta.format_level < SAFE_DEFAULTS_LEVEL || !self.graph(repository).links_trashed_blob(blob)? {
+            return Ok(());
+        }
+        self.state.put(trash::unlinked_key(repository, blob), &Marker)
     }
 
     pub(in crate::apply) fn change_count(&mut self, key: Vec<u8>, by: u64, is_added: bool) -> Result<u64, Error> {

@@ -56,8 +56,8 @@ pub(crate) fn preview(
             plan.check_quotas(graph)
         }
         TrashAction::Purge => {
-            let mut plan = RemovalPlan::for_purge(graph, usize::MAX)?;
-            scan(graph, since, &mut None, |item| plan.add_item(graph, item).map(|()| 0))?;
+            let mut plan = RemovalPlan::for_purge(graph, since, usize::MAX)?;
+            scan_for_purge(graph, since, &mut None, |item| plan.add_item(graph, item).map(|()| 0))?;
             plan.add_to(&mut report);
             Ok(())
         }
@@ -111,6 +111,28 @@ fn scan(
     }
 }
 
+/// Like [`scan`], and then passes the manifests that were deleted permanently.
+fn scan_for_purge(
+    graph: &Graph<'_, impl ReadState>,
+    since: Revision,
+    cursor: &mut Option<Vec<u8>>,
+    mut add: impl FnMut(Item) -> Result<usize, Error>,
+) -> Result<bool, Error> {
+    let prefix = trash::deleted_prefix(graph.repository);
+    let mut last = cursor.clone().filter(|key| key.starts_with(&prefix));
+    if last.is_none() && scan(graph, since, cursor, &mut add)? {
+        return Ok(true);
+    }
+    while let Some(digest) = graph.state.keys::<Digest>(&prefix, last, 1)?.pop() {
+        last = Some(trash::deleted_key(graph.repository, &digest));
+        if add(Item::manifest(&digest))? >= STEP_COST {
+            *cursor = last;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl ApplyContext<'_> {
     pub(super) fn running_job(&self, repository: &RepositoryName) -> Result<Option<TrashJob>, Error> {
         self.state.row(&trash::job_key(repository))
@@ -140,7 +162,9 @@ impl ApplyContext<'_> {
                 self.deployments(repository)?.check_repository()?;
             }
             report.period_ms = start.period_ms;
-        } else if graph.timeline(since, None, 1)?.is_empty() {
+        } else if graph.timeline(since, None, 1)?.is_empty()
+            && !(action == TrashAction::Purge && graph.has_deleted_manifests(since)?)
+        {
             return Err(Refusal::UnknownManifest.into());
         }
         let mut job = TrashJob {
@@ -207,9 +231,9 @@ impl ApplyContext<'_> {
                 Ok(has_more)
             }
             TrashAction::Purge => {
-                let mut plan = RemovalPlan::for_purge(graph, IMAGE_COST_MAX)?;
+                let mut plan = RemovalPlan::for_purge(graph, job.since, IMAGE_COST_MAX)?;
                 let add = |item| plan.add_item(graph, item).map(|()| plan.cost);
-                let has_more = scan(graph, job.since, &mut job.cursor, add)?;
+                let has_more = scan_for_purge(graph, job.since, &mut job.cursor, add)?;
                 // Only the first step knows whether the purge is forced.
                 if self.index == job.start.revision && self.state.namespace_removal(repository.as_str())?.is_none() {
                     self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;

@@ -2,7 +2,8 @@
 //!
 //! The *parts* of an image are its children, its referrers and the targets of its companion tags. A part is removed
 //! with the image only if no other tag, index or subject needs it. A purge also removes live parts, because a client
-//! that deletes an index through `/v2` leaves the platform manifests, and with them every layer, in the repository.
+//! that deletes an index through `/v2` leaves the platform manifests, and with them every layer, in the repository. It
+//! finds permanently deleted manifests too: see [`super::permanent`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use super::graph::{Graph, Node};
 use crate::apply::ApplyContext;
 use crate::apply::attached_tags::attached_image;
 use crate::apply::retention::last_push;
-use crate::rows::{Deletion, RemovedItem, TagGlobs, TagRow, TrashReport};
+use crate::level::SAFE_DEFAULTS_LEVEL;
+use crate::rows::{BlobEntry, Deletion, RemovedItem, TagGlobs, TagRow, TrashReport};
 use crate::table::Error;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
@@ -29,6 +31,9 @@ pub(super) struct RemovalPlan {
     pub(super) manifests: BTreeSet<Digest>,
     pub(super) live_tags: BTreeMap<Tag, TagRow>,
     trashed_tags: BTreeSet<(Tag, Digest)>,
+    /// Manifests that were deleted permanently, at or after `since`.
+    deleted: BTreeSet<Digest>,
+    since: Revision,
     pub(super) cost: usize,
     /// Planning stops following references above this cost.
     cost_max: usize,
@@ -40,13 +45,20 @@ impl RemovalPlan {
         Ok(RemovalPlan { immutable, cost_max, ..RemovalPlan::default() })
     }
 
-    pub(super) fn for_purge(graph: &Graph<'_, impl ReadState>, cost_max: usize) -> Result<Self, Error> {
-        Ok(RemovalPlan { is_purge: true, ..RemovalPlan::for_deletion(graph, cost_max)? })
+    pub(super) fn for_purge(
+        graph: &Graph<'_, impl ReadState>,
+        since: Revision,
+        cost_max: usize,
+    ) -> Result<Self, Error> {
+        Ok(RemovalPlan { is_purge: true, since, ..RemovalPlan::for_deletion(graph, cost_max)? })
     }
 
-    /// Adds a trashed tag, or a trashed manifest with its parts.
+    /// Adds a trashed tag, or a trashed or permanently deleted manifest with its parts.
     pub(super) fn add_item(&mut self, graph: &Graph<'_, impl ReadState>, item: Item) -> Result<(), Error> {
-        let Some(entry) = graph.entry(&item)? else { return Ok(()) };
+        let Some(entry) = graph.entry(&item)? else {
+            let deleted = graph.deleted_manifest(&item.digest)?;
+            return deleted.map_or(Ok(()), |row| self.add_image(graph, item.digest, row.deleted));
+        };
         let Some(tag) = item.tag else { return self.add_image(graph, item.digest, entry.deletion.revision) };
         self.cost += 1;
         self.trashed_tags.insert((tag, item.digest));
@@ -67,7 +79,10 @@ impl RemovalPlan {
             if self.manifests.contains(&digest) {
                 continue;
             }
-            let Some(node) = graph.node(&digest)? else { continue };
+            let Some(node) = graph.node(&digest)? else {
+                pending.extend(self.add_deleted(graph, &digest, deleted)?);
+                continue;
+            };
             let live_tags = state.tags_of(repository, &digest)?;
             let trashed_tags = if self.is_purge { graph.trashed_tags(&digest)? } else { Vec::new() };
             self.cost += node.cost() + live_tags.len() + trashed_tags.len();
@@ -85,6 +100,22 @@ impl RemovalPlan {
             pending.extend(self.add_companions(graph, &digest, deleted)?);
         }
         Ok(())
+    }
+
+    /// Adds a permanently deleted manifest to a purge, and returns its parts.
+    fn add_deleted(
+        &mut self,
+        graph: &Graph<'_, impl ReadState>,
+        digest: &Digest,
+        deleted: Revision,
+    ) -> Result<Vec<Digest>, Error> {
+        let Some(row) = graph.deleted_manifest(digest)?.filter(|_| self.is_purge) else { return Ok(Vec::new()) };
+        self.cost += 1;
+        if row.deleted < self.since || !self.deleted.insert(*digest) {
+            return Ok(Vec::new());
+        }
+        self.cost += row.blobs.len();
+        Ok([row.parts, graph.referrers(digest)?, self.add_companions(graph, digest, deleted)?].concat())
     }
 
     /// Adds the companion tags of an image, and returns their targets.
@@ -141,7 +172,7 @@ impl RemovalPlan {
     }
 
     pub(super) fn add_to(&self, report: &mut TrashReport) {
-        report.manifests += self.manifests.len() as u64;
+        report.manifests += (self.manifests.len() + self.deleted.len()) as u64;
         report.tags.add(self.trashed_tags.iter().map(|(tag, _)| tag).chain(self.live_tags.keys()));
     }
 }
@@ -175,14 +206,35 @@ impl ApplyContext<'_> {
         }
         let mut removed = Vec::new();
         for manifest in &plan.manifests {
-            for digest in self.forget_manifest(repository, manifest)? {
-                if let Some(blob) = self.state.blob(&digest)?.filter(|blob| blob.references == 0) {
-                    self.condemn(&digest, &blob)?;
-                    removed.push(RemovedItem::Blob(digest, blob.size));
-                }
-            }
+            let blobs = self.forget_manifest(repository, manifest)?;
+            self.purge_blobs(repository, blobs, &mut removed)?;
+        }
+        for manifest in &plan.deleted {
+            let blobs = self.forget_permanent_deletion(repository, manifest)?;
+            self.purge_blobs(repository, blobs, &mut removed)?;
         }
         removed.truncate(self.rules.command_rows_max);
         self.record_removals(removed)
+    }
+
+    fn purge_blobs(
+        &mut self,
+        repository: &RepositoryName,
+        blobs: Vec<Digest>,
+        removed: &mut Vec<RemovedItem>,
+    ) -> Result<(), Error> {
+        for digest in blobs {
+            // A push could bring the layer back through its hidden entry, if another repository keeps it stored.
+            if self.meta.format_level >= SAFE_DEFAULTS_LEVEL
+                && let Some(entry) = self.state.blob_entry(repository, &digest)?.filter(BlobEntry::is_hidden)
+            {
+                self.write_blob_entry(repository, &digest, Some(&entry), None)?;
+            }
+            if let Some(blob) = self.state.blob(&digest)?.filter(|blob| blob.references == 0) {
+                self.condemn(&digest, &blob)?;
+                removed.push(RemovedItem::Blob(digest, blob.size));
+            }
+        }
+        Ok(())
     }
 }

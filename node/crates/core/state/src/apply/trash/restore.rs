@@ -8,6 +8,7 @@ use domain::manifest::Subject;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::graph::{Graph, Node};
+use super::selection::Selection;
 use crate::apply::gates::images::{Images, Restoring};
 use crate::apply::gates::promotion::Promotions;
 use crate::apply::validate_put::{ResolvedChild, ValidatedPut};
@@ -44,40 +45,13 @@ pub(crate) struct RestorePlan {
     cost_max: usize,
     /// The plan only measures an image, so it follows no tags except companion tags.
     pub(crate) is_measuring: bool,
-    /// An image returns without the tags, and the attachments, that were deleted before these revisions.
-    pub(super) tags_since: Revision,
-    attachments_since: Revision,
+    /// What returns with an image.
+    pub(super) selection: Selection,
 }
 
 impl RestorePlan {
     pub(crate) fn new(rules: &Rules, cost_max: usize) -> Self {
         RestorePlan { tags_per_manifest_max: rules.tags_per_manifest_max, cost_max, ..RestorePlan::default() }
-    }
-
-    /// Limits the plan to undoing the deletion of `item` and later ones. Retention and registry clients delete an image
-    /// in several steps, so their earlier deletions may belong to it. Those before `since` never do.
-    pub(super) fn start_at(
-        &mut self,
-        graph: &Graph<'_, impl ReadState>,
-        item: &Item,
-        since: Revision,
-    ) -> Result<(), Error> {
-        self.tags_since = since;
-        self.attachments_since = since;
-        let Some((entry, undo)) = graph.entry(item)?.zip(graph.undo(item)?) else { return Ok(()) };
-        let deleted = entry.deletion.revision.max(since);
-        if undo.is_whole {
-            self.attachments_since = deleted;
-        }
-        let manifest = graph.entry(&Item::manifest(&item.digest))?.map(|entry| entry.deletion.revision);
-        let mut was_tagged = false;
-        for tag in graph.trashed_tags(&item.digest)? {
-            was_tagged |= graph.entry(&Item::tag(&item.digest, &tag))?.map(|entry| entry.deletion.revision) == manifest;
-        }
-        if undo.is_whole || was_tagged {
-            self.tags_since = deleted;
-        }
-        Ok(())
     }
 
     /// The live and trashed manifests that the plan covers.
@@ -92,14 +66,14 @@ impl RestorePlan {
             let Some(node) = self.visit(graph, digest)? else { continue };
             if node.trashed_blobs.is_some() && !self.is_measuring {
                 for tag in graph.trashed_tags(&digest)? {
-                    if !graph.is_deleted_before(&Item::tag(&digest, &tag), self.tags_since)? {
+                    if self.selection.includes_tag(graph, &Item::tag(&digest, &tag))? {
                         self.add_tag(graph, tag, digest)?;
                     }
                 }
             }
-            pending.extend(node.body.manifests());
+            pending.extend(self.selection.children(graph, (&digest, &node))?);
             for referrer in graph.referrers(&digest)? {
-                if !graph.is_deleted_before(&Item::manifest(&referrer), self.attachments_since)? {
+                if self.selection.includes_attachment(graph, &digest, &Item::manifest(&referrer))? {
                     pending.push(referrer);
                 }
             }
@@ -108,7 +82,7 @@ impl RestorePlan {
                 pending.extend(graph.state.tag(graph.repository, &tag)?.map(|row| row.digest));
             }
             for (tag, target) in graph.trashed_companions(&digest)? {
-                if graph.is_deleted_before(&Item::tag(&target, &tag), self.attachments_since)? {
+                if !self.selection.includes_attachment(graph, &digest, &Item::tag(&target, &tag))? {
                     continue;
                 }
                 self.add_tag(graph, tag.clone(), target)?;
@@ -122,7 +96,8 @@ impl RestorePlan {
     pub(super) fn add_item(&mut self, graph: &Graph<'_, impl ReadState>, item: Item) -> Result<(), Error> {
         let mut pending = vec![item.digest];
         while let Some(digest) = pending.pop().filter(|_| self.cost <= self.cost_max) {
-            pending.extend(self.visit(graph, digest)?.iter().flat_map(|node| node.body.manifests()));
+            let Some(node) = self.visit(graph, digest)? else { continue };
+            pending.extend(self.selection.children(graph, (&digest, &node))?);
         }
         item.tag.map_or(Ok(()), |tag| self.add_tag(graph, tag, item.digest))
     }
@@ -250,7 +225,8 @@ impl RestorePlan {
     pub(super) fn check_quotas(&self, graph: &Graph<'_, impl ReadState>) -> Result<(), ApplyError> {
         let (manifests, tags) = (self.manifests.len() as u64, self.tags.len() as u64);
         let added = Usage { bytes: self.bytes - self.entry_bytes, manifests, tags, repositories: 0 };
-        quota::check(graph.state, graph.repository, &added)
+        // A restore stores nothing new, so the size of the default trash never prevents it.
+        quota::check(graph.state, graph.repository, &added, u64::MAX)
     }
 
     pub(crate) fn add_to(&self, report: &mut TrashReport) {

@@ -8,8 +8,10 @@ use super::Rows;
 use crate::rows::{Blob, BlobEntry, Policy, TrashUsage};
 use crate::table::read::ReadState;
 use crate::table::space::Space;
-use crate::table::team::{DeletedBlobRow, TeamTrash};
-use crate::table::trash::{CountRow, EntryRow, Index, Item, TrashedManifest, blob_key};
+use crate::table::team::{DeletedBlobRow, TeamTrash, TrashCounters};
+use crate::table::trash::{
+    CountRow, DeletedManifest, EntryRow, Index, Item, TrashedManifest, blob_key, deleted_key, unlinked_key,
+};
 
 pub(super) fn check(rows: &Rows<'_>) {
     let mut manifests: BTreeMap<(RepositoryName, Digest), TrashedManifest> = rows.map(Space::TrashManifests);
@@ -41,12 +43,19 @@ pub(super) fn check(rows: &Rows<'_>) {
     assert_eq!(rows.map::<_, CountRow>(Space::TrashBlobEntries), blob_entries, "trash entries");
     let mut blobs = BTreeMap::<Digest, CountRow>::new();
     for (name, digest) in blob_entries.into_keys() {
+        indexes.extend(Some(unlinked_key(&name, &digest)).filter(|key| rows.0.contains_key(key).unwrap()));
         totals.entry(name).or_default().bytes += rows.0.blob(&digest).unwrap().expect("a trashed blob exists").size;
         blobs.entry(digest).or_default().0 += 1;
     }
     for (digest, count) in blobs {
         assert_eq!(rows.0.row(&blob_key(&digest)).unwrap(), Some(count), "trash entries of {digest}");
         indexes.insert(blob_key(&digest));
+    }
+    let deleted =
+        rows.0.list::<(RepositoryName, Digest), DeletedManifest>(&Index::Deleted.key().build(), None, usize::MAX);
+    for (key, row) in deleted.unwrap() {
+        assert!(!exists(&key), "a permanently deleted manifest is live or trashed");
+        indexes.extend([deleted_key(&key.0, &key.1), row.time_key(&key.0, &key.1)]);
     }
     let stored = rows.in_space(Space::TrashIndexes).into_iter().map(|(key, _)| key);
     assert_eq!(BTreeSet::from_iter(stored.filter(|key| key[1] != Index::FinishedJobs as u8)), indexes, "trash indexes");
@@ -70,20 +79,19 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
     let mut counts = BTreeMap::<Vec<u8>, u64>::new();
     let mut markers = 0;
     for ((name, digest), trashed) in manifests {
-        if !rows.0.contains_key(&TeamTrash::Manifests.key(name, digest)).unwrap() {
-            continue;
-        }
+        let includes = |counters: &TrashCounters| rows.0.contains_key(&counters.manifests.key(name, digest)).unwrap();
+        let Some(counters) = TrashCounters::ALL.into_iter().find(includes) else { continue };
         markers += 1;
         let mut bytes = trashed.row.size;
         for blob in &trashed.blobs {
-            let count = counts.entry(TeamTrash::Blobs.key(name, blob)).or_default();
+            let count = counts.entry(counters.blobs.key(name, blob)).or_default();
             *count += 1;
             if *count == 1 && !rows.0.blob_entry(name, blob).unwrap().is_some_and(|entry| entry.present) {
                 bytes += rows.0.blob(blob).unwrap().expect("a trashed blob exists").size;
             }
         }
         for prefix in Policy::prefixes(name.as_str()).filter(|_| bytes > 0) {
-            *counts.entry(TeamTrash::Bytes.prefix_key(prefix)).or_default() += bytes;
+            *counts.entry(counters.bytes.prefix_key(prefix)).or_default() += bytes;
         }
     }
     let blob_entries: BTreeMap<(RepositoryName, Digest), BlobEntry> = rows.map(Space::BlobEntries);

@@ -97,12 +97,24 @@ fn commands_and_refusals_match_golden_bytes() {
         lines += &line(&value.describe().0, &change(&value));
         assert_eq!(read_change(change(&value)), Ok(value));
     }
-    let worker = Ingest::Import { job: "a".into(), claim: Revision(1), source_ms: Some(2), is_announced: false };
+    let worker = Ingest::Import {
+        job: "a".into(),
+        claim: Revision(1),
+        source_ms: Some(2),
+        is_announced: false,
+        is_edge_site: false,
+    };
     for value in [Ingest::Cache { upstream: "a".into() }, worker, Ingest::Fallback { job: "a".into() }] {
         lines += &line(&value.actor(), &ingest(value.clone()));
         assert_eq!(read_ingest(ingest(value.clone())), Ok(value));
     }
-    let announced = Ingest::Import { job: "a".into(), claim: Revision(1), source_ms: None, is_announced: true };
+    let announced = Ingest::Import {
+        job: "a".into(),
+        claim: Revision(1),
+        source_ms: None,
+        is_announced: true,
+        is_edge_site: false,
+    };
     assert_eq!(read_ingest(ingest(announced.clone())), Ok(announced));
     let read = |code| read_refusal(log::RemoteRefusal { code, kind: 2, name: "n".into(), prefix: "p".into() }).ok();
     for value in (1..100).filter_map(read) {

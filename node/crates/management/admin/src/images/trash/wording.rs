@@ -5,6 +5,7 @@ use std::fmt;
 
 use domain::repository::prefix_argument;
 use domain::{Reference, RepositoryName, Revision, Tag};
+use health::images::image_name;
 use health::units::{bytes, count, duration_ms};
 use itertools::Itertools as _;
 use proto::admin::TrashOperation;
@@ -51,7 +52,7 @@ pub(super) fn describe_job(view: &View, job: TrashJob) -> TrashOperation {
         Target { action: job.action, repository: job.repository, reference: None, tags: Vec::new(), visibility };
     let report = TrashReport { job: job.report.job.filter(|_| job.is_running), ..job.report };
     let progress = content(&report);
-    let operation = target.describe(job.start.revision, report, false);
+    let operation = target.with_next_steps(view, target.describe(job.start.revision, report, false));
     let Some(refusal) = job.failure else { return operation };
     let error = target.explain(view, refusal);
     let summary = format!("Stopped after {progress}: {error}. To continue, {}.", error.hint());
@@ -83,7 +84,32 @@ impl Target {
             skipped_tag_names: report.skipped.names,
             missing_manifests: report.missing,
             trash_ms: report.period_ms,
+            undo_commands: Vec::new(),
+            purge_command: None,
         }
+    }
+
+    /// Adds the commands that undo a deletion, and that free its space.
+    pub(super) fn with_next_steps(&self, view: &View, mut operation: TrashOperation) -> TrashOperation {
+        if self.action != TrashAction::Delete || operation.manifests + operation.tags == 0 {
+            return operation;
+        }
+        let is_restorable = operation.trash_ms > 0;
+        if !self.tags.is_empty() {
+            let command = if is_restorable { "trash restore" } else { "tags rollback" };
+            let undo = |tag| format!("cluster-cli {command} {}:{tag}", self.repository);
+            // A cache takes no writes, and fetches the tag again.
+            if matches!(view.upstream_of(&self.repository), Ok(None)) {
+                operation.undo_commands = self.tags.iter().map(undo).collect();
+            }
+            return operation;
+        }
+        // Unlike the tag, the digest keeps its meaning after later deletions.
+        let name = image_name(self.repository.as_str(), operation.digest.as_deref().unwrap_or_default());
+        operation.undo_commands.extend(is_restorable.then(|| format!("cluster-cli trash restore {name}")));
+        let can_purge = is_restorable || view.can_purge_permanent_deletions().unwrap_or(false);
+        operation.purge_command = can_purge.then(|| format!("cluster-cli trash purge {name}"));
+        operation
     }
 
     fn summarize(&self, report: &TrashReport, is_dry_run: bool) -> String {
@@ -92,7 +118,7 @@ impl Target {
             TrashAction::Restore => ("Restored", "Restoring"),
             TrashAction::Purge => ("Purged", "Purging"),
         };
-        let what = if self.action == TrashAction::Purge { format!("{self} from the trash") } else { self.to_string() };
+        let what = self.to_string();
         let mut text = match (is_dry_run, report.job) {
             (_, None) if self.action == TrashAction::Restore && report.manifests + report.tags.count == 0 => {
                 format!("Nothing of {what} can be restored.")
@@ -104,8 +130,8 @@ impl Target {
         match (self.action, report.period_ms) {
             (TrashAction::Delete, 0) if self.tags.is_empty() => text += " The trash is off, so this cannot be undone.",
             (TrashAction::Delete | TrashAction::Restore, 0) => {}
-            (TrashAction::Purge, _) if report.manifests == 0 => text += " The images themselves still exist.",
-            (TrashAction::Purge, _) => text += " This cannot be undone.",
+            (TrashAction::Purge, _) if report.manifests == 0 => text += &self.describe_remaining_image(report),
+            (TrashAction::Purge, _) => text += " This cannot be undone. Layers that other images use stay.",
             (_, period_ms) => text += &format!(" Restorable from the trash for {}.", duration_ms(period_ms)),
         }
         if report.skipped.count > 0 {
@@ -117,6 +143,12 @@ impl Target {
             text += &format!(" The content is incomplete, with {missing} permanently deleted; push it again.");
         }
         text
+    }
+
+    fn describe_remaining_image(&self, report: &TrashReport) -> String {
+        let Some(digest) = report.digest else { return " The images themselves still exist.".to_owned() };
+        let name = format!("{}@{digest}", self.repository);
+        format!(" The image itself still exists. To remove it, run `cluster-cli image delete {name}`, and purge that.")
     }
 
     pub(super) fn explain(&self, view: &View, refusal: Refusal) -> Error {
@@ -205,6 +237,12 @@ impl Target {
             let hint =
                 Step::Trash.by(format!("run `cluster-cli trash list {repository}`; for a prefix, add --recursive"));
             return ("it has nothing in the trash".to_owned(), hint);
+        }
+        if self.action == TrashAction::Purge
+            && self.reference.as_ref().is_some_and(|reference| matches!(view.contains(repository, reference), Ok(true)))
+        {
+            let hint = Step::Tags.by(format!("delete it first with `cluster-cli image delete {self}`"));
+            return ("it has not been deleted".to_owned(), hint);
         }
         ("it is not in the trash".to_owned(), Step::Trash.by(format!("run `cluster-cli trash list {repository}`")))
     }

@@ -56,7 +56,7 @@ pub fn read(view: &View, prefixes: &[&str]) -> Result<Policies, StateError> {
         own.insert(prefix, settings);
     }
     let caches = view.upstreams()?.into_iter().map(|upstream| upstream.prefix).collect();
-    Ok(Policies { own, caches })
+    Ok(Policies { own, caches, default_trash_ms: view.default_trash_ms()? })
 }
 
 pub(crate) fn storage_regions(view: &View) -> Result<usize, StateError> {

@@ -104,7 +104,7 @@ fn enforced(view: &View, name: &str) -> EffectivePolicy {
         placement: region_names(&view.regions().unwrap(), &view.placement(&repository).unwrap().1),
         strict_residency: view.residency(name).unwrap().1,
         retention: retention::rule_to_api(view.retention(&repository).unwrap().1.retention).into(),
-        trash_ms: view.trash_period(name).unwrap().1.unwrap_or_default(),
+        trash_ms: view.trash_period(name).unwrap().1.unwrap_or(view.deletion_rules(name).unwrap().trash_ms),
         scan: view.scan_setting(name).unwrap().1,
     }
 }

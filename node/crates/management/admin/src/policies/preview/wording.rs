@@ -117,7 +117,7 @@ fn describe_freed(findings: &Findings) -> String {
         text += &format!(" now and {} later", bytes(later));
     }
     if findings.freed.keys().any(|deletion| deletion.outcome == "trash") {
-        text += ". What moves to the trash stays stored until it expires";
+        text += ". What moves to the trash stays stored until it expires or is purged";
     }
     text
 }

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use state::View;
 use state::access::{ALL_CLIENTS, NETWORK_PREFIX, covers};
 use state::command::{Command, TeamChange};
+use state::level::DEFAULT_TRASH_MS;
 use state::outcome::{Refusal, TeamRefusal};
 use state::rows::{ImportPhase, PolicyLayer};
 
@@ -23,8 +24,6 @@ use crate::syntax::{GRANTEE, GRANTEE_CHARS_MAX, REPOSITORY};
 use crate::types::{CreateNamespaceRequest, RemoveNamespaceRequest, WarningCode};
 use crate::{Action, Change, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Write};
 
-/// The trash period of a removal where no policy sets one.
-const DEFAULT_TRASH_MS: u64 = 7 * 86_400_000;
 /// As in other previews.
 const DELETIONS_MAX: usize = 3_000;
 /// The list of trashed tags ends after about this many rows. Their count is exact regardless.
@@ -201,7 +200,11 @@ impl Images {
 
     fn describe_losses(&self, trash_ms: u64) -> Vec<String> {
         if trash_ms > 0 {
-            let fate = format!("go to the trash for {}; the name is reserved meanwhile", exact_duration(trash_ms));
+            let fate = format!(
+                "go to the trash for {}; the name is reserved meanwhile. To restore them, create the namespace again \
+                 with its trash. To free the space now, remove it permanently",
+                exact_duration(trash_ms)
+            );
             let cached = self.cached.describe("in caches are deleted permanently");
             return self.pushed.describe(&fate).into_iter().chain(cached).collect();
         }

@@ -40,7 +40,7 @@ pub struct PolicyUsage {
     pub repositories: u64,
     /// Content from before the quota was set is still being counted.
     pub counting: bool,
-    /// The size of the trash. `bytes` includes only the part that outlasts the operators' trash period.
+    /// The size of the trash. `bytes` includes only the part that counts for the quota.
     pub trash_bytes: u64,
 }
 
@@ -127,7 +127,7 @@ impl PolicyRows {
         let mut settings = own.clone();
         settings.fill(Setting::COPIED, &parent);
         if prefix.is_empty() {
-            settings.fill([Setting::Placement, Setting::Retention, Setting::Trash], &parent);
+            settings.fill([Setting::Placement, Setting::Retention], &parent);
         }
         let quota = context.view().stored_policy(prefix)?.and_then(|stored| stored.quota);
         Ok(Policy {

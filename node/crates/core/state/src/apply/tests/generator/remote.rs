@@ -9,7 +9,7 @@ use crate::command::{
     AuthChange, Command, ImportReport, Ingest, MirrorReport, PassSummary, PutManifest, RemoteChange, SentItem,
     SentReport, SetPrincipal, WorkerChange,
 };
-use crate::level::SAFETY_LEVEL;
+use crate::level::{SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};
 use crate::rows::{Actions, EvictionLimits, Grant, ImportJob, ImportPhase, NameMap, PushMirror, RemoteKind, Upstream};
 use crate::view::View;
 
@@ -51,7 +51,9 @@ impl CommandGenerator {
         match self.rng.below(5) {
             draw @ (0 | 1) => {
                 let is_announced = draw == 1 && view.meta().unwrap().unwrap().format_level >= SAFETY_LEVEL;
-                Some(Ingest::Import { job: job.name, claim: job.claim.fence, source_ms: Some(5), is_announced })
+                let is_edge_site = is_announced && view.meta().unwrap().unwrap().format_level >= SAFE_DEFAULTS_LEVEL;
+                let claim = job.claim.fence;
+                Some(Ingest::Import { job: job.name, claim, source_ms: Some(5), is_announced, is_edge_site })
             }
             2 => Some(Ingest::Fallback { job: job.name }),
             _ => None,

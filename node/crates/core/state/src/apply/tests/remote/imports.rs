@@ -26,7 +26,7 @@ fn claim(fixture: &mut Fixture, name: &str) -> Ingest {
     let claim = WorkerChange::Claim { node: NodeId(1), replaces: stored(fixture, name).claim.fence };
     fixture.change(RemoteChange::Import(name.into(), claim)).unwrap();
     let claim = stored(fixture, name).claim.fence;
-    Ingest::Import { job: name.into(), claim, source_ms: Some(5_000), is_announced: false }
+    Ingest::Import { job: name.into(), claim, source_ms: Some(5_000), is_announced: false, is_edge_site: false }
 }
 
 fn start(fixture: &mut Fixture, job: ImportJob) -> Ingest {
@@ -45,6 +45,49 @@ fn imported(phase: ImportPhase) -> (Fixture, Ingest) {
     fixture.store_as(Some(&worker), put("app", 100, &[1], &["v1"])).unwrap();
     set_phase(&mut fixture, phase);
     (fixture, worker)
+}
+
+#[test]
+fn edge_site_prunes_without_the_default_trash() {
+    for (is_edge_site, chosen_ms, is_restorable) in
+        [(false, None, true), (true, None, false), (true, Some(9_000), true)]
+    {
+        let (mut fixture, _) = imported(ImportPhase::Copying);
+        fixture.run_ok(Command::SetPolicy(crate::command::SetPolicy {
+            prefix: "app".into(),
+            trash_ms: chosen_ms,
+            ..Default::default()
+        }));
+        let claim = stored(&fixture, "old").claim.fence;
+        let worker = Ingest::Import { job: "old".into(), claim, source_ms: None, is_announced: true, is_edge_site };
+        for command in [delete_v1(), Command::DeleteManifest { repository: repo("app"), digest: digest(100) }] {
+            let mut proposal = fixture.proposal(command);
+            proposal.source.ingest = Some(worker.clone());
+            assert_eq!(fixture.propose(&proposal).outcome, crate::Outcome::Done);
+        }
+        let usage = fixture.view().trash_usage(&repo("app")).unwrap();
+        assert_eq!([usage.tags, usage.manifests], [u64::from(is_restorable); 2]);
+    }
+}
+
+#[test]
+fn cutover_does_not_fetch_the_layers_of_a_deleted_image_again() {
+    let (mut fixture, _) = imported(ImportPhase::Cutover);
+    let is_deleted = |fixture: &Fixture| fixture.view().is_blob_deleted(&repo("app"), &digest(1)).unwrap();
+    assert!(!is_deleted(&fixture));
+    fixture.run_ok(Command::DeleteManifest { repository: repo("app"), digest: digest(100) });
+    let action = crate::rows::TrashAction::Purge;
+    fixture.run_ok(Command::Trash(crate::command::TrashChange::Repository {
+        action,
+        repository: repo("app"),
+        since: None,
+    }));
+    assert!(is_deleted(&fixture));
+    // Another image of the source has the same layer.
+    let mut proposal = fixture.proposal(Command::PutManifest(Box::new(put("app", 101, &[1], &["v2"]))));
+    proposal.source.ingest = Some(Ingest::Fallback { job: "old".into() });
+    fixture.propose(&proposal);
+    assert!(!is_deleted(&fixture));
 }
 
 fn set_v1(fixture: &mut Fixture, writer: &Ingest, number: u8) -> Result<(), RemoteRefusal> {
@@ -308,7 +351,7 @@ fn restored_tag_is_not_pruned_again() {
 fn announced_import_marks_its_tags_for_region_ready() {
     let (mut fixture, _) = imported(ImportPhase::Copying);
     let claim = stored(&fixture, "old").claim.fence;
-    let worker = Ingest::Import { job: "old".into(), claim, source_ms: None, is_announced: true };
+    let worker = Ingest::Import { job: "old".into(), claim, source_ms: None, is_announced: true, is_edge_site: false };
     set_v1(&mut fixture, &worker, 101).unwrap();
     assert_eq!(fixture.view().pending_tags(MemberId(1), None, 9).unwrap().len(), 1);
 }

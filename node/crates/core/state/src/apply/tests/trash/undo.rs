@@ -26,7 +26,7 @@ fn size(bytes: u64) -> Retention {
 }
 
 /// Runs retention and eviction, and returns the remaining tags.
-fn run_rules(fixture: &mut Fixture) -> Vec<String> {
+pub(super) fn run_rules(fixture: &mut Fixture) -> Vec<String> {
     fixture.expire("r");
     for rule in fixture.view().eviction_rules().unwrap() {
         for eviction in fixture.view().plan_eviction(&rule).unwrap() {

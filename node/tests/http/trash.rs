@@ -1,0 +1,99 @@
+//! Deletions under default settings, and the removal of a leaked secret under each kind of policy.
+
+use http::Method;
+use serde_json::Value::Null;
+use serde_json::json;
+use tests::api::Api;
+use tests::client::HttpRequest;
+use tests::image::Image;
+
+use crate::fixture::Fixture;
+
+const WEEK_MS: u64 = 7 * 86_400_000;
+
+async fn status(client: &Api, method: Method, path: &str) -> u16 {
+    client.send(HttpRequest::new(method, path)).await.status.as_u16()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_says_how_to_undo_it_and_how_to_free_the_space() {
+    let fixture = Fixture::start().await;
+    let api = &fixture.operator;
+    let image = Image::new(1, &[100]);
+    for tag in ["a", "b", "c"] {
+        api.0.push_image("app", tag, &image).await.unwrap();
+    }
+    let name = format!("app@{}", image.manifest.digest);
+    for (path, undo, purge, restore) in [
+        ("/tags/a", "app:a", None, json!({ "reference": "a" })),
+        ("/images/b", name.as_str(), Some(name.as_str()), json!({ "reference": image.manifest.digest })),
+        ("", "app", Some("app"), json!({})),
+    ] {
+        let result = api.call(200, &format!("DELETE /repositories/app{path}"), Null).await["result"].take();
+        assert_eq!(result["trash_ms"], WEEK_MS);
+        assert_eq!(result["undo_commands"], json!([format!("cluster-cli trash restore {undo}")]));
+        assert_eq!(result["purge_command"], json!(purge.map(|name| format!("cluster-cli trash purge {name}"))));
+        api.call(200, "POST /trash/app/restore", restore).await;
+        assert_eq!(api.0.tags("app").await.unwrap(), ["a", "b", "c"]);
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn default_period_is_no_stored_policy_and_no_minimum() {
+    let fixture = Fixture::start().await;
+    let api = &fixture.operator;
+    let root = api.get("/policies/_").await;
+    assert_eq!([&root["trash_ms"], &root["effective"]["trash_ms"]], [&Null, &json!(WEEK_MS)]);
+    assert_eq!(api.call(200, "PUT /policies/_", root).await["changed"], false);
+
+    let lead = fixture.add_user("lead", "admin", "shop").await;
+    assert_eq!(lead.get("/namespaces/shop/policy").await["effective"]["trash_ms"], WEEK_MS);
+    lead.create("/namespaces/shop/policy", json!({ "trash_ms": 0 })).await;
+    assert_eq!(lead.get("/namespaces/shop/policy").await["effective"]["trash_ms"], 0);
+
+    for (body, expected) in [(json!({ "trash_ms": 0 }), 0), (json!({}), WEEK_MS)] {
+        api.call(200, "PUT /policies/_", body.clone()).await;
+        let root = api.get("/policies/_").await;
+        assert_eq!([&root["trash_ms"], &root["effective"]["trash_ms"]], [&body["trash_ms"], &json!(expected)]);
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_and_purging_removes_a_secret_under_every_policy() {
+    let fixture = Fixture::start().await;
+    let lead = fixture.add_user("lead", "admin", "shop").await;
+    let policies = [
+        json!({}),
+        json!({ "trash_ms": 0 }),
+        json!({ "trash_ms": 3_600_000 }),
+        json!({ "quota": { "bytes": 1_000_000 } }),
+        json!({ "trash_ms": 0, "quota": { "bytes": 1_000_000 } }),
+    ];
+    for (seed, policy) in (1..).zip(policies) {
+        let repository = format!("shop/app{seed}");
+        let name = repository.replace('/', "%2F");
+        fixture.operator.create(&format!("/policies/{name}"), policy.clone()).await;
+        let image = Image::new(seed, &[100]);
+        lead.0.push_image(&repository, "leak", &image).await.unwrap();
+        lead.call(404, &format!("POST /trash/{name}/purge"), json!({ "reference": "leak" })).await;
+
+        let deleted = lead.call(200, &format!("DELETE /repositories/{name}/images/leak"), Null).await;
+        assert!(deleted["result"]["purge_command"].is_string(), "{policy}");
+        for digest in image.blobs.iter().map(|blob| blob.digest()) {
+            for method in [Method::GET, Method::HEAD] {
+                assert_eq!(status(&lead, method, &format!("/v2/{repository}/blobs/{digest}")).await, 404, "{policy}");
+            }
+            for source in [String::new(), format!("&from={repository}")] {
+                let mount = format!("/v2/shop/other/blobs/uploads/?mount={digest}{source}");
+                assert_eq!(status(&lead, Method::POST, &mount).await, 202, "{policy}");
+            }
+        }
+
+        lead.call(200, &format!("POST /trash/{name}/purge"), json!({ "reference": "leak" })).await;
+        let error = lead.0.put_manifest(&repository, "again", &image.manifest).await.err();
+        assert!(format!("{error:?}").contains("MANIFEST_BLOB_UNKNOWN"), "{policy}: {error:?}");
+    }
+    fixture.stop().await;
+}
