@@ -181,6 +181,26 @@ async fn fill_trash(fixture: &Fixture, repository: &str, bytes: u64, first_seed:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
+async fn full_disk_names_the_trash() {
+    let Some(fixture) = Fixture::start(1, Stores::DisksWithOneSmall).await else { return };
+    let registry = fixture.cluster.at(0);
+    let mut refusal = None;
+    for seed in 0..SMALL_DISK_BYTES / (8 * MIB) {
+        refusal = registry.push_image("app", "v1", &Image::new(seed, &[8 * MIB])).await.err();
+        if refusal.is_some() {
+            break;
+        }
+        fixture.run("repo delete app --yes").await;
+    }
+    assert!(format!("{refusal:?}").contains("purge the trash"), "{refusal:?}");
+    fixture.run("trash purge / --recursive --yes").await;
+    let image = Image::new(100, &[8 * MIB]);
+    registry.push_image_with_retries("app", "v1", &image, WAIT_TIMEOUT).await.expect("the purge frees the disk");
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn operators_trash_cannot_fill_the_disk() {
     let Some(fixture) = Fixture::start(1, Stores::DisksWithOneSmall).await else { return };
     fixture.run("policy set team --quota 12MiB --trash 7d").await;

@@ -25,6 +25,7 @@ pub(super) fn counters_for(state: &impl ReadState, name: &str, period_ms: u64) -
         return Ok(Some(TrashCounters::DEFAULT));
     }
     let (_, PeriodRow(free_ms)) = state.effective(name, period_key)?;
+    // Security control: team-trash-counts
     let is_team_period =
         period_ms > free_ms && state.is_level_active(NAMESPACES_LEVEL)? && state.namespace_removal(name)?.is_none();
     Ok(is_team_period.then_some(TrashCounters::TEAM))

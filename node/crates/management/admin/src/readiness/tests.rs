@@ -227,6 +227,14 @@ fn diverged_node_reports_only_its_remedy() {
 }
 
 #[test]
+fn full_disk_names_the_trash_only_if_a_purge_would_help() {
+    for would_purge_help in [false, true] {
+        let health = HealthSnapshot { disk_full: true, would_purge_help, ..member(MemberState::Ready, true) };
+        assert_eq!(format!("{:?}", health.readiness(Traffic::Push)).contains("trash purge"), would_purge_help);
+    }
+}
+
+#[test]
 fn push_blockers_do_not_affect_pulls() {
     let ready = member(MemberState::Ready, true);
     let cases = [

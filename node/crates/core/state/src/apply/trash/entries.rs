@@ -122,7 +122,6 @@ impl ApplyContext<'_> {
             }
         }
         self.add_layer_tombstones(repository, &trashed.body)?;
-        // Security control: team-trash-counts
         if let Some(counters) = counters_for(self.state, repository.as_str(), deletion.period_ms)? {
             self.count_trash(counters, repository, (digest, &trashed), true)?;
         }
