@@ -147,12 +147,17 @@ impl Removal<'_> {
         let is_interactive = Progress::stderr().is_visible();
         let mut status = send_leave(self.endpoints, leave_request(scope, self.force)).await?;
         let mut last_reported = None;
+        let mut last_wait = String::new();
         while status.under_way {
             if last_reported != Some(status.vote_needed) && !self.is_quiet {
                 let stage = describe_stage(&scope.to_string(), status.vote_needed, impact);
                 outln!("{stage}; the decommission continues if you press Ctrl-C");
             }
             last_reported = Some(status.vote_needed);
+            if !status.waits_for.is_empty() && status.waits_for != last_wait {
+                errln!("waiting for {}", status.waits_for);
+                last_wait.clone_from(&status.waits_for);
+            }
             let request = LeaveRequest { follow: status.revision, ..leave_request(scope, false) };
             let operation = send_leave(self.endpoints, request);
             status =
@@ -176,6 +181,9 @@ async fn leave_warnings(endpoints: &Endpoints, cluster: &Cluster, scope: &Scope)
         let remaining: Vec<&str> = policy.regions.iter().map(String::as_str).filter(stays).collect();
         let replicas = match remaining[..] {
             [] => "no region to store it".to_owned(),
+            [only] if cluster.region(only).is_some_and(|region| region.backlog_blobs > 0) => {
+                format!("only one replica in its placement, and {only} has yet to store its backlog")
+            }
             [only] => format!("only one replica, in {only}"),
             _ => format!("{} replicas, in {}", remaining.len(), remaining.join(", ")),
         };

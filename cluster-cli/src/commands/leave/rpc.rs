@@ -13,7 +13,7 @@ const LISTED_MAX: usize = 20;
 pub(super) fn impact_json(impact: &LeaveResponse) -> Json {
     let examples = Vec::from_iter(impact.examples.iter().map(|blob| (&blob.digest, blob.bytes)));
     Json::of(impact)
-        .omit(&["under_way", "vote_needed", "next", "refusal_hint"])
+        .omit(&["under_way", "vote_needed", "waits_for", "next", "refusal_hint"])
         .null_if_default(&["refusal"])
         .with("examples", examples)
 }

@@ -121,7 +121,8 @@ fn maps_manifest_errors() {
     let (tag, prefix) = ("v1".to_owned(), "team".to_owned());
     check(manifest::PutError::Immutable { tag: tag.clone(), prefix: prefix.clone() }, 403, "DENIED", false);
     check(manifest::PutError::TooManyTags { allowed: 4_096 }, 403, "DENIED", false);
-    let missing = || manifest::MissingReplicas { missing: 1, have: 1, need: 2, is_within_region: false };
+    let missing =
+        || manifest::MissingReplicas { missing: 1, have: 1, need: 2, is_within_region: false, causes: String::new() };
     let short = || manifest::PutError::NotDurable(missing());
     check(short(), 503, "UNAVAILABLE", true);
     check(manifest::PutError::Replicating(missing()), 429, "TOOMANYREQUESTS", true);

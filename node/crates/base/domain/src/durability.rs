@@ -51,7 +51,7 @@ impl Durability {
         if let Durability::AtLeast(replicas) = self { Some(replicas) } else { None }
     }
 
-    /// True if only the number of regions matters, so that another one can stand in for a region that is down.
+    /// True if only the number of regions matters, so that another one can stand in.
     pub fn allows_stand_ins(self) -> bool {
         matches!(self, Durability::Majority | Durability::AtLeast(_))
     }

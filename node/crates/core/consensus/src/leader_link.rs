@@ -64,7 +64,7 @@ pub(crate) async fn avoid_broken_links(raft_node: RaftNode) {
                 %to,
                 "a link of this node is broken, and another node reaches more of the cluster; transferring leadership"
             );
-            if raft_node.transfer.run(Some(to)).await.is_err() {
+            if raft_node.transfer.run_to(to).await.is_err() {
                 raft_node.sleep(TRANSFER_PAUSE).await;
             }
             wanted_since = None;
@@ -81,11 +81,24 @@ fn better_leader(raft_node: &RaftNode) -> Option<(NodeId, bool)> {
     let matrix = raft_node.peers.connectivity().matrix(raft_node.identity.node);
     let is_fit = |peer: &Peer| peer.is_answering() && peer.reply.as_ref().is_some_and(|reply| !reply.stands_aside);
     let fit = raft_node.peers.connectivity().select(is_fit);
+    let witnesses = working_witnesses(raft_node);
     // This usually spares reading the state.
-    matrix.better_leader(&fit)?;
-    let mut candidates = raft_node.transfer.successors().ranked();
+    matrix.better_leader(&[&fit[..], &witnesses[..]].concat())?;
+    let successors = raft_node.transfer.successors();
+    let mut candidates = successors.ranked();
     candidates.retain(|node| fit.contains(node));
+    // Last, so that a witness leads only if it reaches more nodes than any other candidate.
+    candidates.extend(witnesses.into_iter().filter(|node| successors.followers.contains_key(node)));
     Some((matrix.better_leader(&candidates)?, matrix.has_lost_majority()))
+}
+
+/// The witnesses that can store entries, and would keep the leadership while a link is broken.
+fn working_witnesses(raft_node: &RaftNode) -> Vec<NodeId> {
+    let Ok(topology) = raft_node.topology.get() else { return Vec::new() };
+    let has_log = |peer: &Peer| peer.is_answering() && peer.reply.as_ref().is_some_and(|reply| reply.log_index > 0);
+    let mut nodes = raft_node.peers.connectivity().select(has_log);
+    nodes.retain(|node| topology.fallback_leaders.contains(node));
+    nodes
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Transfers leadership away from a node that is unfit to lead: its state is diverged or corrupt, a disk is stalled, or
 //! its member is cordoned or a witness.
 //!
-//! The node leads only if no other node does. It keeps voting, because its log may be the most complete.
+//! The node leads only if no other node does. It keeps voting, because its log may be the most complete. A witness also
+//! leads while broken links keep every other voter from some of the cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -164,10 +165,14 @@ fn log_transfer(raft_node: &RaftNode, reason: &UnfitReason, to: NodeId) {
 }
 
 async fn choose_successor(raft_node: &RaftNode, reason: &UnfitReason, step_down: &StepDown) -> Option<NodeId> {
-    let successors = raft_node.transfer.successors();
+    let mut successors = raft_node.transfer.successors();
     match reason {
         UnfitReason::State(preferred) => next_candidate(preferred, &successors, step_down.attempts),
         UnfitReason::CordonedOrWitness => {
+            let own = raft_node.identity.node;
+            if raft_node.topology.get().is_ok_and(|topology| topology.fallback_leaders.contains(&own)) {
+                successors.followers.retain(|node, _| !successors.poorly_connected.contains(node));
+            }
             next_candidate(&healthy_followers(raft_node, &successors).await, &successors, step_down.attempts)
         }
         UnfitReason::Disk(disk) => {

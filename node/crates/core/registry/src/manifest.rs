@@ -91,10 +91,11 @@ impl PutError {
 }
 
 /// How far a manifest's blobs are from their durability.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{missing} blobs of the manifest are in {have} of the {need} {} that the durability policy requires",
-    describe_domains(*.is_within_region)
+    "{missing} blobs of the manifest are in {have} of the {need} {} that the durability policy requires{}{causes}",
+    describe_domains(*.is_within_region),
+    if .causes.is_empty() { "" } else { ", because " }
 )]
 pub struct MissingReplicas {
     /// The number of under-replicated blobs.
@@ -105,6 +106,8 @@ pub struct MissingReplicas {
     pub need: u32,
     /// The counts are those of the two-copy rule, and not of regions.
     pub is_within_region: bool,
+    /// The members that could not take the blobs, each with the reason. Empty if none is known.
+    pub causes: String,
 }
 
 fn describe_domains(is_within_region: bool) -> &'static str {

@@ -16,6 +16,7 @@ pub(crate) mod cluster;
 mod link_network;
 mod nodes;
 pub(crate) mod residency;
+pub(crate) mod stand_ins;
 mod traces;
 mod unrecorded;
 
@@ -45,7 +46,7 @@ pub(crate) struct Context {
     pub(crate) links: Links,
     /// The nodes that have held up a relay chain of this one.
     pub(crate) slow_nodes: Arc<RecentSet<NodeId>>,
-    /// The blobs that this node was asked to hold for a region that is down.
+    /// The blobs that this node was asked to hold as a stand-in.
     pub(crate) handoffs: Arc<RecentSet<Digest>>,
     pub(crate) open_uploads: Arc<WeakTable<SessionKey, OpenUpload>>,
     nodes: Arc<NodeCache>,
@@ -87,6 +88,11 @@ impl Context {
     /// [`Cluster::nodes`], from a cache.
     pub(crate) fn nodes(&self) -> Arc<[Peer]> {
         self.nodes.get(self.cluster.as_ref())
+    }
+
+    /// The order in which nodes are asked to stand in: this one, and then its relay chain.
+    pub(crate) fn stand_in_order(&self) -> Vec<NodeId> {
+        [self.cluster.node()].into_iter().chain(self.chain().into_iter().map(|(node, _)| node)).collect()
     }
 
     pub(crate) fn siblings(&self) -> Vec<Peer> {

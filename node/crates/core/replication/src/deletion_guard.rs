@@ -10,6 +10,7 @@ mod decision;
 pub(crate) mod decommission;
 mod files;
 mod found;
+mod owners;
 mod unknown;
 pub(crate) mod workers;
 
@@ -109,6 +110,7 @@ impl DeletionGuard {
             total.deferred.merge(&kept.deferred);
             total.held.extend(kept.held.iter().cloned());
             total.cause = total.cause.or_else(|| kept.cause.clone());
+            total.leave_waits_for = total.leave_waits_for.or_else(|| kept.leave_waits_for.clone());
             if total.is_unconfirmed {
                 total.unknown.merge(&kept.unknown);
                 total.redundant.merge(&kept.redundant);
@@ -148,7 +150,7 @@ impl DeletionGuard {
                 )
             }),
             Reason::Durability => pass.kept.defer(digest, bytes, || {
-                "a placement has lost regions that its durability needs; see `cluster-cli policy show`".to_owned()
+                "too few regions are left in a placement; add one, or see `cluster-cli policy show`".to_owned()
             }),
         }
     }

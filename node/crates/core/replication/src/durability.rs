@@ -3,7 +3,7 @@
 //! One worker serves all waiters on this node. However many there are, it reads each blob's holders once per round,
 //! sleeps much longer than it works, and sends each member one priority request.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ use tracing::debug;
 
 use crate::context::Context;
 use crate::fetch::fetcher::Fetcher;
+use crate::handoff;
 use crate::model::metadata::{DurabilityRequirement, DurabilityStatus, FetchProgress, Peer, Shortfall};
-use crate::peers::network;
 
 /// Interval between priority requests to other members. Their responses report replication progress.
 const PRIORITIZE_INTERVAL_MS: u64 = 500;
@@ -42,6 +42,8 @@ const BACKGROUND_WAITS_MAX: usize = 256;
 const SHARED_PRIORITIES_MAX: usize = 32;
 /// A wait that has made no progress for this long also turns to the regions that are limited or paused.
 const SPARE_LIMITED_FOR: Duration = Duration::from_secs(5);
+/// A wait ends once the disks that it needs have been full for this long. They are asked several times meanwhile.
+const FULL_WAIT_MAX: Duration = Duration::from_secs(3);
 /// An extended wait tolerates this many times longer without progress, while a member that lacks its blobs responds.
 /// Progress can pause for long when several fetches share a slow link.
 const EXTENDED_TOLERANCE: u32 = 4;
@@ -98,9 +100,10 @@ struct Wait {
     stall: StallDetector,
     /// The other regions have failed to make progress.
     needs_limited_regions: bool,
-    /// The nodes that can stand in for regions that are down, and how many of them to ask.
-    stand_ins: Vec<NodeId>,
-    stand_ins_asked: usize,
+    /// The pending blobs that each stand-in should hold. A node that is no longer needed stays, with none.
+    handoffs: BTreeMap<NodeId, Vec<Digest>>,
+    /// Since when a pending blob has had too few regions with room for it.
+    full_since: Option<Instant>,
     /// `None` once the client has been sent a retryable error. The wait then only maintains the blobs' priority.
     done: Option<oneshot::Sender<DurabilityStatus>>,
     span: Option<SpanContext>,
@@ -127,13 +130,18 @@ impl Wait {
         }
         let Shortfall { need, awaits_backfill, is_unsatisfiable, .. } = *shortfall;
         let (bytes, blobs) = progress.counters(&self.pending, awaits_backfill);
-        // A region that is found to be down gives its stand-in the full time.
-        let work = self.pending.len() + shortfall.stand_ins_needed;
+        self.handoffs.values_mut().for_each(Vec::clear);
+        for digest in &self.pending {
+            for node in shortfall.stand_ins.get(digest).into_iter().flatten() {
+                self.handoffs.entry(*node).or_default().push(*digest);
+            }
+        }
+        let lacks_room = self.pending.iter().any(|digest| shortfall.without_room.contains(digest));
+        self.full_since = lacks_room.then(|| self.full_since.unwrap_or(now));
+        let is_full = self.full_since.is_some_and(|since| now >= since + FULL_WAIT_MAX);
+        // Each new stand-in gets the full time.
+        let work = self.pending.len() + self.handoffs.len();
         let mut idle = self.stall.idle_time((work, bytes, blobs), now);
-        // A stand-in may be full, so a wait without progress turns to further ones.
-        let spare = idle.div_duration_f32(SPARE_LIMITED_FOR) as usize;
-        self.stand_ins_asked = self.stand_ins_asked.max(shortfall.stand_ins_needed + spare);
-        self.stand_ins.clone_from(&shortfall.stand_ins);
         self.needs_limited_regions |= idle >= SPARE_LIMITED_FOR.min(self.stall.limit / 2);
         let is_extended = (self.respond_by.is_extended)();
         if is_extended && progress.has_receiver(&self.pending, awaits_backfill) {
@@ -143,7 +151,7 @@ impl Wait {
         if is_stalled {
             debug!(pending = self.pending.len(), need, "durability wait aborted because replication stalled");
         }
-        if is_unsatisfiable || is_stalled || now >= self.deadline {
+        if is_unsatisfiable || is_full || is_stalled || now >= self.deadline {
             self.respond(DurabilityStatus::Stalled);
             return false;
         }
@@ -178,6 +186,17 @@ fn select_priorities(pending: impl Iterator<Item = (TenantId, Digest)>) -> BTree
     ranked.into_iter().map(|(_, digest)| digest).unique().take(limits::REPORT_DIGESTS_MAX).collect()
 }
 
+/// The requested blobs that each stand-in should hold.
+fn merge_handoffs(waits: &[Wait], requested: &BTreeSet<Digest>) -> BTreeMap<NodeId, Vec<Digest>> {
+    let mut merged: BTreeMap<NodeId, BTreeSet<Digest>> = BTreeMap::new();
+    for (node, digests) in waits.iter().flat_map(|wait| &wait.handoffs) {
+        for digest in digests.iter().filter(|digest| requested.contains(digest)) {
+            merged.entry(*node).or_default().insert(*digest);
+        }
+    }
+    merged.into_iter().map(|(node, digests)| (node, Vec::from_iter(digests))).collect()
+}
+
 /// A member's latest progress report.
 struct MemberProgress {
     is_ready: bool,
@@ -188,7 +207,7 @@ struct MemberProgress {
 
 impl MemberProgress {
     fn new(is_ready: bool, progress: FetchProgress) -> Self {
-        let FetchProgress { received, arrived, missing } = progress;
+        let FetchProgress { received, arrived, missing, store: _ } = progress;
         MemberProgress { is_ready, bytes: arrived.saturating_add(received), missing: missing.into_iter().collect() }
     }
 }
@@ -273,8 +292,8 @@ impl DurabilityWaiter {
             deadline,
             stall,
             needs_limited_regions: false,
-            stand_ins: Vec::new(),
-            stand_ins_asked: 0,
+            handoffs: BTreeMap::new(),
+            full_since: None,
             done: Some(done),
             span,
         };
@@ -356,36 +375,13 @@ impl DurabilityWaiter {
         let pending = waits.iter().flat_map(|wait| wait.pending.iter().map(move |digest| (wait.tenant, *digest)));
         let requested = select_priorities(pending);
         let for_limited = self.digests_for_limited(waits, &requested);
-        let handoffs = self.handoffs(waits, &requested);
+        let handoffs = merge_handoffs(waits, &requested);
         let (fetcher, progress) = (self.fetcher.clone(), progress.clone());
         let span = waits.iter().filter(|wait| wait.done.is_some()).find_map(|wait| wait.span);
         self.fetcher.context.tasks.spawn(TaskKind::Request, "urge", async move {
             let latest = trace::scope(span, prioritize_everywhere(&fetcher, requested, &for_limited, &handoffs)).await;
             *progress.lock() = latest;
         });
-    }
-
-    /// The requested blobs that each stand-in should hold. This node goes first, and then one node of each further
-    /// region in the order of the relay chain.
-    fn handoffs(&self, waits: &[Wait], requested: &BTreeSet<Digest>) -> Vec<(NodeId, Vec<Digest>)> {
-        let context = &self.fetcher.context;
-        let own = context.cluster.node();
-        let mut order = context.chain_of(own);
-        let chain = context.chain();
-        order.retain(|peer| context.cluster.down_for(peer.node).is_none());
-        order.sort_by_key(|peer| chain.iter().position(|(node, _)| *node == peer.node));
-        let mut handoffs = Vec::from_iter(order.iter().map(|peer| (peer.node, Vec::new())));
-        for wait in waits {
-            let able = order.iter().enumerate().filter(|(_, peer)| wait.stand_ins.contains(&peer.node));
-            for (index, _) in able.unique_by(|(_, peer)| peer.region).take(wait.stand_ins_asked) {
-                let digests: &mut Vec<Digest> = &mut handoffs[index].1;
-                let new =
-                    Vec::from_iter(wait.pending.iter().filter(|it| requested.contains(it) && !digests.contains(it)));
-                digests.extend(new);
-            }
-        }
-        handoffs.retain(|(_, digests)| !digests.is_empty());
-        handoffs
     }
 
     /// The requested blobs that cannot become durable unless a region ignores its bandwidth limit or its pause.
@@ -409,7 +405,8 @@ impl DurabilityWaiter {
     /// Returns `None` if the state is unreadable.
     async fn shortfall(&self, pending: Vec<Digest>, requirement: &DurabilityRequirement) -> Option<Shortfall> {
         let (cluster, requirement) = (self.fetcher.context.cluster.clone(), requirement.clone());
-        runtime::spawn_blocking(move || cluster.shortfall(&pending, &requirement)).await.ok()?.ok()
+        let order = self.fetcher.context.stand_in_order();
+        runtime::spawn_blocking(move || cluster.shortfall(&pending, &requirement, &order)).await.ok()?.ok()
     }
 }
 
@@ -423,35 +420,22 @@ async fn prioritize_everywhere(
     fetcher: &Arc<Fetcher>,
     requested: BTreeSet<Digest>,
     for_limited: &[Digest],
-    handoffs: &[(NodeId, Vec<Digest>)],
+    handoffs: &BTreeMap<NodeId, Vec<Digest>>,
 ) -> ClusterProgress {
     let context = &fetcher.context;
     let own = context.cluster.node();
     let digests: Vec<Digest> = requested.iter().copied().collect();
-    let local = fetcher.progress(digests.clone()).await.unwrap_or_default();
-    fetcher.prioritize(&local.missing);
-    let mut requests = Vec::new();
+    let mut requests = vec![(own, true, &digests[..], false)];
     for peer in context.cluster.peers().unwrap_or_default() {
-        requests.push((
-            peer.node,
-            peer.is_ready,
-            if is_limited(context, &peer) { for_limited } else { &digests },
-            false,
-        ));
+        let asked = if is_limited(context, &peer) { for_limited } else { &digests };
+        requests.push((peer.node, peer.is_ready, asked, false));
     }
-    for (node, held) in handoffs {
-        if *node == own {
-            fetcher.stand_in(&Vec::from_iter(held.iter().filter(|digest| local.missing.contains(digest)).copied()));
-        } else {
-            requests.push((*node, true, held, true));
-        }
-    }
+    requests.extend(handoffs.iter().map(|(node, held)| (*node, true, &held[..], true)));
     requests.retain(|(node, _, digests, _)| !digests.is_empty() && context.cluster.down_for(*node).is_none());
-    let requests = requests.into_iter().map(|(node, is_ready, digests, stand_in)| async move {
-        Some(MemberProgress::new(is_ready, network::prioritize(context, node, digests, stand_in).await.ok()?))
+    let requests = requests.into_iter().map(|(node, is_ready, digests, is_stand_in)| async move {
+        Some(MemberProgress::new(is_ready, handoff::request(fetcher, node, digests, is_stand_in).await?))
     });
-    let mut members = Vec::from_iter(join_all(requests).await.into_iter().flatten());
-    members.push(MemberProgress::new(true, local));
+    let members = Vec::from_iter(join_all(requests).await.into_iter().flatten());
     ClusterProgress { requested, members }
 }
 

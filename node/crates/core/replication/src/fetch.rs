@@ -18,4 +18,5 @@ pub(crate) mod siblings;
 mod slots;
 mod small_batch;
 pub(crate) mod staged_replicas;
+mod store_watch;
 pub(crate) mod transfer;

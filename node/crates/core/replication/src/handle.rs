@@ -1,5 +1,6 @@
 //! The crate's public API, which also starts all background workers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::backlog_stats::{self, BacklogStats};
 pub use crate::bucket_parts::FormerParts;
 use crate::bucket_parts::PartTracker;
 use crate::context::Context;
-use crate::context::cluster::Cluster;
+use crate::context::cluster::{Cluster, blocking};
+use crate::context::stand_ins::Outlook;
 pub use crate::deletion_guard::DeletionGuard;
 use crate::durability::DurabilityWaiter;
 pub use crate::durability::ResponseDeadline;
@@ -31,6 +33,7 @@ use crate::fetch::fetcher::Fetcher;
 use crate::fetch::{backlog, progress};
 use crate::gc::collector;
 pub use crate::gc::collector::GcSchedule;
+use crate::handoff::StandInKeeper;
 pub use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
 use crate::model::config::Config;
@@ -38,6 +41,7 @@ pub use crate::model::error::FetchError;
 pub use crate::model::findings::{
     CheckOptions, FileCount, KeptFiles, PeerComparison, ReconcileReport, ReplicaCondition, ScrubProgress,
 };
+pub use crate::model::handoff::Obstacle;
 pub use crate::model::metadata::{DurabilityRequirement, DurabilityStatus};
 pub use crate::model::time_budget::TimeBudget;
 use crate::peers::disks::Disks;
@@ -212,6 +216,9 @@ impl Handle {
         );
         let inputs = (metadata.clone(), backlog_stats.clone(), tasks.clone());
         supervise(tasks, "backfill", inputs, |(metadata, stats, tasks)| backfill::run(metadata, stats, tasks));
+        let fetcher = services.fetcher.clone();
+        let keeper = StandInKeeper { fetcher, metadata: metadata.clone(), backlogs: backlog_stats.clone() };
+        supervise(tasks, "stand-ins", keeper, StandInKeeper::run);
         supervise(tasks, "condemned", deletion_guard.clone(), deletion_guard::workers::run);
         supervise(tasks, "decommission", deletion_guard.clone(), deletion_guard::decommission::run);
         let inputs = (context.clone(), metadata.clone(), services.gc_schedule.clone());
@@ -448,9 +455,17 @@ impl Handle {
         self.services.former_parts.lock().clone()
     }
 
-    /// The members for which other regions may stand in.
-    pub fn down_members(&self, view: &state::View) -> Result<Vec<MemberId>, state::view::Error> {
-        self.deletion_guard.metadata.down_members(view)
+    /// The members that cannot take a blob of `size` bytes in time, as far as this node knows.
+    pub fn obstacles(&self, view: &state::View, size: u64) -> Result<BTreeMap<MemberId, Obstacle>, state::view::Error> {
+        Ok(Outlook::read(&self.deletion_guard.metadata, view)?.obstacles(size).0)
+    }
+
+    /// Why the blobs have too few replicas, as in "virginia is down, oslo is full". Empty if no cause is known.
+    #[boxed]
+    pub async fn explain_shortfall(&self, digests: Vec<Digest>, requirement: DurabilityRequirement) -> String {
+        let metadata = self.deletion_guard.metadata.clone();
+        let explain = move || Outlook::read(&metadata, &metadata.reads.local_view()?)?.explain(&digests, &requirement);
+        blocking(explain).await.unwrap_or_default()
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {

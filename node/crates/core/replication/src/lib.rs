@@ -14,10 +14,11 @@
 //! bucket_parts               reports what former members have left in a shared bucket
 //! deletion_guard             decides whether a file may be deleted, or a member may leave
 //! watermark                  detects that the metadata or the store has gone backwards
-//! backlog_stats              backlog age, lost and under-replicated blobs
 //! residency                  removes temporary copies that this region may no longer have
 //! staged_copies              finds the owners of staged bytes, and deletes those that have none
 //! serve, durability          reads by clients and peers; waiting for enough replicas
+//! handoff                    asks other nodes for replicas, and replaces those of failed stand-ins
+//! backlog_stats              backlog age, lost and under-replicated blobs
 //! eager                      replicates a blob while it is being uploaded and recorded
 //! fetch                      schedules and runs fetches from siblings and other regions
 //! health                     handles corrupt and missing local replicas
@@ -37,6 +38,7 @@ mod eager;
 mod fetch;
 mod gc;
 pub mod handle;
+mod handoff;
 mod health;
 mod metadata;
 mod model;

@@ -174,13 +174,13 @@ pub(crate) fn dry_run_put(
     put: &PutManifest,
     origin_member: MemberId,
     ingest: Option<&Ingest>,
-    down: &[MemberId],
+    unable: &[MemberId],
 ) -> Result<Option<Refusal>, Error> {
     let Some(meta) = state.meta()? else { return Ok(Some(Refusal::Uninitialized)) };
     let rules = rules(meta.format_level).ok_or(Error::UnsupportedLevel { active: meta.format_level })?;
     into_refusal(check_writer(state, &put.repository, ingest).and_then(|job| {
         job.iter().try_for_each(|job| check_imported_put(state, job, put))?;
-        validate_put::validate_put(state, put, origin_member, rules, ingest, &|member| down.contains(&member))
+        validate_put::validate_put(state, put, origin_member, rules, ingest, &|member| unable.contains(&member))
     }))
 }
 

@@ -31,6 +31,7 @@ mod replicas;
 mod retention;
 mod scan;
 mod sites;
+mod stand_ins;
 mod team;
 mod trash;
 mod uses;

@@ -164,11 +164,14 @@ problem_codes! {
                 "Open TCP port 53 and keep `dns.round_trips` on, or map the resolvers with `cluster-cli dns map`.";
         LowMtu = "low_mtu": "The path to a peer drops large packets, so the node sends smaller ones.",
             "A path drops large packets" => "Lower the MTU, or clamp the TCP MSS on the tunnel.";
-        SingleReplica = "single_replica": "Decommissions have reduced a placement to one replica.",
-            "A placement has only one replica" => "Add a region to the placement in its policy.";
+        SingleReplica = "single_replica": "Only one region is left to store the blobs of a prefix, or of the cluster.",
+            "A placement has only one replica" => "Join a region, or add one to the placement in its policy.";
         BlobDoesNotFit = "blob_does_not_fit": "A blob that this node should store is larger than its free disk space.",
             "A layer does not fit on the disk" =>
                 "Enlarge the disk, delete images, or place the repository in other regions.";
+        StandIn = "stand_in": "The node holds replicas for a region that cannot store them now.",
+            "Standing in for another region" =>
+                "Start or repair that region. The stand-in deletes its replicas once the region has its own.";
         DeletionDeferred = "deletion_deferred": "Files are kept because their other replicas are not confirmed.",
             "Replicas are kept for other regions" =>
                 "Start or repair the regions that should store them. The deletion then continues.";

@@ -4,11 +4,11 @@ use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::RegionState::Leaving;
-use crate::cluster::{Cluster, Member, MemberEntry, Region};
+use crate::cluster::RegionState::{Leaving, Ready};
+use crate::cluster::{Cluster, Member, MemberEntry, Node, Region};
 use crate::links::broken_links;
 use crate::problems::{PUSHES_BLOCKED, Problem, health_problems, is_starting};
-use crate::pushes::Pushes;
+use crate::pushes::{Pushes, describe_blocker};
 use crate::rotation::is_in_rotation;
 use crate::units::series;
 
@@ -66,6 +66,40 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     let failing = Pushes::of(cluster).failing_regions;
     let pushes = if failing.is_empty() { String::new() } else { format!(" Pushes fail in {}.", enumerate(&failing)) };
     (Verdict::Degraded, format!("The cluster has quorum, but {}.{pushes}", enumerate(&all)))
+}
+
+/// Says in which regions pushes and current pulls work, for a cluster that has a quorum.
+pub fn describe_service(cluster: &Cluster) -> String {
+    let pushes = Pushes::of(cluster);
+    let regions = cluster.regions.iter().filter(|region| region.state == Ready && !region.witness).collect_vec();
+    let names = |works: &dyn Fn(&Region) -> bool| {
+        let names = regions.iter().filter(|region| works(region)).map(|region| &region.name).collect_vec();
+        match names.len() {
+            0 => "no region".to_owned(),
+            count @ 2.. if count == cluster.regions.iter().filter(|region| !region.witness).count() => {
+                "every region".to_owned()
+            }
+            _ => enumerate(names),
+        }
+    };
+    let pushing =
+        names(&|region| !pushes.is_total && region.node().is_some() && !pushes.failing_regions.contains(&region.name));
+    let pulling = names(&|region| region.members().filter_map(|entry| entry.node()).any(serves_current_pulls));
+    let has_exceptions = cluster.availability.as_ref().is_some_and(|availability| {
+        availability.unavailable_images > 0 || availability.blocked_prefixes > 0 && !pushes.is_total
+    });
+    let exceptions = if has_exceptions { ", with exceptions" } else { "" };
+    if pushing == pulling {
+        format!("Pushes and pulls work in {pushing}{exceptions}.")
+    } else {
+        format!("Pushes work in {pushing}, and pulls work in {pulling}{exceptions}.")
+    }
+}
+
+/// A node without working storage still serves pulls, from the other nodes.
+fn serves_current_pulls(node: &Node) -> bool {
+    let is_storage = |code: &str| code.starts_with("bucket_") || code.starts_with("disk_un") || code == "storage_full";
+    node.problems.iter().all(|problem| describe_blocker(&problem.code).is_none() || is_storage(&problem.code))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,6 +197,21 @@ mod tests {
         (cluster.regions[0].cordoned, cluster.regions[2].paused) = (true, true);
         let expected = "All 3 regions are up; paris is cordoned and tokyo is paused.";
         assert_eq!(assess(&cluster), (Verdict::Ok, expected.into()));
+    }
+
+    #[test]
+    fn service_names_the_regions_where_pushes_and_pulls_work() {
+        let service = |codes: &[&str]| describe_service(&cluster(codes));
+        assert_eq!(service(&[]), "Pushes and pulls work in every region.");
+        assert_eq!(service(&["leader_unreachable"]), "Pushes and pulls work in paris and virginia.");
+        assert_eq!(service(&["storage_full"]), "Pushes work in paris and virginia, and pulls work in every region.");
+
+        let mut response = response("paris: paris*; virginia: virginia*; oslo: oslo*");
+        response.regions[2].witness = true;
+        stop(&mut response, "virginia");
+        assert_eq!(describe_service(&received(response.clone())), "Pushes and pulls work in paris.");
+        response.availability = Some(AvailabilityStatus { prefixes: vec![String::new()], ..Default::default() });
+        assert_eq!(describe_service(&received(response)), "Pushes work in no region, and pulls work in paris.");
     }
 
     #[test]

@@ -130,6 +130,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         upstreams: _,
         exports: _,
         damage: _,
+        leave_waits_for: _,
         held: _,
         scan_workers: _,
         backup_interval_ms,

@@ -24,6 +24,8 @@ pub(crate) struct Topology {
     pub(super) domains: FailureDomains,
     /// Nodes of cordoned members and witnesses, which lead only as a last resort.
     pub(crate) last_resort_leaders: BTreeSet<NodeId>,
+    /// Those of them that lead while a broken link divides the others: the witnesses.
+    pub(crate) fallback_leaders: BTreeSet<NodeId>,
     pub(super) keys: KeyDirectory,
     policies: HashMap<String, Policy>,
     pub(crate) zones: Arc<Zones>,
@@ -35,12 +37,19 @@ impl Topology {
         let nodes: Vec<Node> = view.nodes()?.into_iter().filter(|node| !node.removed).collect();
         let avoids_leading =
             |node: &&Node| members.iter().any(|member| member.id == node.member && (member.cordoned || member.witness));
+        // Below this level, a witness may run a release that hands the leadership straight back.
+        let has_fallback = view.meta()?.is_some_and(|meta| meta.format_level >= state::SAFE_DEFAULTS_LEVEL);
+        let is_fallback = |node: &&Node| {
+            has_fallback
+                && members.iter().any(|member| member.id == node.member && member.witness && member.is_staying())
+        };
         Ok(Topology {
             member_count: members.len(),
             has_siblings: !members.iter().map(|member| member.region).all_unique(),
             members: nodes.iter().map(|node| (node.id, node.member)).collect(),
             domains: view.failure_domains()?,
             last_resort_leaders: nodes.iter().filter(avoids_leading).map(|node| node.id).collect(),
+            fallback_leaders: nodes.iter().filter(is_fallback).map(|node| node.id).collect(),
             keys: KeyDirectory::from_view(view)?,
             policies: view.policies()?.into_iter().collect(),
             zones: Arc::new(view.zones()?),

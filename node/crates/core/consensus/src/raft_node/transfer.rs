@@ -104,6 +104,15 @@ impl LeadershipTransfer {
         if to == Some(me) {
             return Ok(me);
         }
+        self.start_and_wait(candidates).await
+    }
+
+    /// Transfers leadership to a follower that the caller has chosen, which may be a witness.
+    pub(crate) async fn run_to(&self, node: NodeId) -> Result<NodeId, TransferError> {
+        self.start_and_wait(vec![node]).await
+    }
+
+    async fn start_and_wait(&self, candidates: Vec<NodeId>) -> Result<NodeId, TransferError> {
         let node = self.prepare_and_start(candidates).await?;
         let mut changes = self.quorum.watch();
         let elected = changes.wait_for(|quorum| quorum.leader == Some(node));

@@ -88,7 +88,8 @@ impl Manifests {
             match refusal {
                 Refusal::NotYetDurable { digests, have, need } => {
                     let (requirement, is_within_region) = self.durability_requirement(&repository)?;
-                    let lack = MissingReplicas { missing: digests.len(), have, need, is_within_region };
+                    let lack =
+                        MissingReplicas { missing: digests.len(), have, need, is_within_region, causes: String::new() };
                     if !wait_policy.may_wait() {
                         return Err(PutError::NotDurable(lack));
                     }
@@ -144,7 +145,7 @@ impl Manifests {
 
     /// Predicts from local state whether the put would be refused as not yet durable. The state machine still has the
     /// final say. The prediction avoids replicating the full manifest through the Raft log twice, and it lets a
-    /// stand-in count only for a region that is down.
+    /// stand-in count only for a region that cannot take the blobs.
     async fn predict_not_durable(&self, origin: &Origin, command: &PutManifest) -> Result<Option<Refusal>, ReadFault> {
         let metadata = &self.metadata;
         // Without quorum the proposal fails fast with a better error. A single member has no replication to wait for.
@@ -153,9 +154,10 @@ impl Manifests {
         }
         let view = metadata.reads.local_view()?;
         let (put, ingest, member) = (command.clone(), origin.ingest.clone(), metadata.reads.identity().member);
+        let largest = command.children.iter().map(|child| child.size).max().unwrap_or(0);
+        let unable = Vec::from_iter(self.replication.obstacles(&view, largest)?.into_keys());
         // This reads every child, every tag in the put and all existing tags of the manifest.
-        let down = self.replication.down_members(&view)?;
-        let refusal = blocking(move || view.dry_run_ingest(&put, member, ingest.as_ref(), &down)).await??;
+        let refusal = blocking(move || view.dry_run_ingest(&put, member, ingest.as_ref(), &unable)).await??;
         Ok(refusal.filter(|refusal| matches!(refusal, Refusal::NotYetDurable { .. })))
     }
 
@@ -172,14 +174,18 @@ impl Manifests {
         if started >= deadline {
             return Err(PutError::NotDurable(lack));
         }
-        let status = self.replication.await_durable(tenant, digests, requirement, response.clone(), deadline).await;
+        let wait = self.replication.await_durable(tenant, digests, requirement.clone(), response.clone(), deadline);
+        let status = wait.await;
         self.durability_waits.record(started.elapsed());
         match status {
             // The wait reports success, but the state machine does not agree yet.
             DurabilityStatus::Durable if response.is_due(started) => Err(PutError::Replicating(lack)),
             DurabilityStatus::Durable => Ok(()),
             DurabilityStatus::Replicating => Err(PutError::Replicating(lack)),
-            DurabilityStatus::Stalled => Err(PutError::NotDurable(lack)),
+            DurabilityStatus::Stalled => {
+                let causes = self.replication.explain_shortfall(digests.to_vec(), requirement).await;
+                Err(PutError::NotDurable(MissingReplicas { causes, ..lack }))
+            }
         }
     }
 
@@ -187,7 +193,13 @@ impl Manifests {
     fn durability_requirement(&self, repository: &RepositoryName) -> Result<(DurabilityRequirement, bool), ReadFault> {
         let view = self.metadata.reads.local_view()?;
         let requirement = DurabilityRequirement::of(&view, repository)?;
-        let rule = view.failure_domains()?.for_blobs(requirement.durability, &requirement.placement, None);
+        let DurabilityRequirement { durability, placement, allows_stand_ins } = &requirement;
+        let domains = view.failure_domains()?;
+        let rule = if *allows_stand_ins {
+            domains.with_stand_ins(*durability, placement, None, &|_| false)
+        } else {
+            domains.for_blobs(*durability, placement, None)
+        };
         Ok((requirement, rule.is_within_region()))
     }
 }

@@ -16,13 +16,15 @@ use state::view::{self, View};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use super::stand_ins::Outlook;
 use crate::metadata::Metadata;
-use crate::model::config::{FAIR_QUEUE_BLOBS_MAX, FAIR_QUEUE_REPOSITORIES_MAX, STAND_IN_AFTER};
+use crate::model::config::{FAIR_QUEUE_BLOBS_MAX, FAIR_QUEUE_REPOSITORIES_MAX};
 use crate::model::metadata::{
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, PeerName, ReplicaCount, ReplicaTargets,
     SharedBucketReplica, Shortfall,
 };
 use crate::model::order::chain_position;
+use crate::model::receivers::Receivers;
 
 /// Page size for counting replicas.
 const HELD_PAGE: usize = 1_000;
@@ -60,8 +62,11 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>>;
     /// Scans the blobs after `last` that a backfill has not reached. Skips wanted blobs, which `backlog` covers.
     fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage>;
-    /// Finds the digests that will not meet `requirement` once the local log is applied.
-    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall>;
+    /// Finds the digests that will not meet `requirement` once the local log is applied. Chooses stand-ins in the
+    /// given `order`.
+    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement, order: &[NodeId])
+    -> Result<Shortfall>;
+    fn receivers(&self) -> &Receivers;
     /// Expands sketch elements, which are digest prefixes, to the digests of existing blobs.
     fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>>;
     /// This store's recorded replicas after `last`.
@@ -90,6 +95,10 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn latest_round_trip(&self, _node: NodeId) -> Option<Duration> {
         None
     }
+    /// Those of the `digests` that are in the backlog of the node's member.
+    fn wanted_at(&self, _node: NodeId, digests: &[Digest]) -> Result<Vec<Digest>> {
+        Ok(digests.to_vec())
+    }
     /// See [`consensus::PeerChannels::down_for`].
     fn down_for(&self, _node: NodeId) -> Option<Duration> {
         None
@@ -102,7 +111,7 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn generation(&self, _node: NodeId) -> u64 {
         0
     }
-    /// True if replicas on these nodes would meet `requirement`.
+    /// True if those of these nodes that can take blobs would meet `requirement`.
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool>;
     /// `None` without a replicated state, and so without residency.
     fn reads(&self) -> Option<&consensus::Reads> {
@@ -280,30 +289,17 @@ impl Cluster for Metadata {
         Ok(result)
     }
 
-    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall> {
-        let view = self.reads.local_view()?;
-        let rule = self.rule(&view, requirement)?;
-        let has_quorum = self.reads.quorum().has_quorum;
-        let mut lacking = Vec::new();
-        for digest in digests {
-            let mut holding: Vec<MemberId> = view.holders(digest)?.iter().map(|holder| holder.member).collect();
-            // Without quorum the log makes no progress, so only applied reports count.
-            for replica in self.writes.recent_replicas().find(digest, view.revision()).iter().filter(|_| has_quorum) {
-                holding.extend(view.node(replica.node)?.map(|node| node.member));
-            }
-            if !rule.is_met(holding) {
-                lacking.push(*digest);
-            }
-        }
-        let stand_ins = view.nodes()?.into_iter().filter(|node| !node.removed && rule.is_stand_in(node.member));
-        Ok(Shortfall {
-            stand_ins: stand_ins.map(|node| node.id).collect(),
-            stand_ins_needed: rule.stand_ins_needed() as usize,
-            digests: lacking,
-            need: rule.need(),
-            awaits_backfill: !rule.is_met(rule.members()),
-            is_unsatisfiable: !rule.is_attainable(),
-        })
+    fn shortfall(
+        &self,
+        digests: &[Digest],
+        requirement: &DurabilityRequirement,
+        order: &[NodeId],
+    ) -> Result<Shortfall> {
+        Outlook::read(self, &self.reads.local_view()?)?.shortfall(digests, requirement, order)
+    }
+
+    fn receivers(&self) -> &Receivers {
+        &self.receivers
     }
 
     fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>> {
@@ -364,12 +360,13 @@ impl Cluster for Metadata {
     fn replica_targets(&self, repository: &RepositoryName, digest: &Digest) -> Result<ReplicaTargets> {
         let own = self.reads.identity().member;
         let view = self.reads.local_view()?;
-        let domains = view.failure_domains()?;
-        let rule = self.rule(&view, &DurabilityRequirement::of(&view, repository)?)?;
+        let outlook = Outlook::read(self, &view)?;
+        let domains = &outlook.domains;
+        let (rule, skipped) = outlook.for_upload(&DurabilityRequirement::of(&view, repository)?);
         let holders: Vec<MemberId> =
             rule.members().filter(|member| *member == own || domains.shares_bucket(own, *member)).collect();
         let mut candidates = Vec::new();
-        for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
+        for node in outlook.nodes.iter().filter(|node| !skipped.contains(&node.member)) {
             let region = domains.region_of(node.member);
             let has_siblings = domains.0.iter().any(|(id, other)| *id != node.member && Some(other.region) == region);
             candidates.push(Target {
@@ -406,6 +403,13 @@ impl Cluster for Metadata {
         self.peers.latest_round_trip(node)
     }
 
+    fn wanted_at(&self, node: NodeId, digests: &[Digest]) -> Result<Vec<Digest>> {
+        let view = self.reads.local_view()?;
+        let Some(node) = view.node(node)? else { return Ok(Vec::new()) };
+        let wanted = |digest: &Digest| Ok(view.is_wanted(node.member, digest)?.then_some(*digest));
+        digests.iter().map(wanted).flatten_ok().collect()
+    }
+
     fn down_for(&self, node: NodeId) -> Option<Duration> {
         self.peers.down_for(node)
     }
@@ -419,9 +423,7 @@ impl Cluster for Metadata {
     }
 
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool> {
-        let view = self.reads.local_view()?;
-        let rule = self.rule(&view, requirement)?;
-        Ok(rule.is_met(view.nodes()?.iter().filter(|node| nodes.contains(&node.id)).map(|node| node.member)))
+        Ok(Outlook::read(self, &self.reads.local_view()?)?.would_meet(requirement, nodes))
     }
 
     fn reads(&self) -> Option<&consensus::Reads> {
@@ -438,25 +440,6 @@ impl Cluster for Metadata {
 
     fn watch(&self, topic: WatchTopic) -> watch::Receiver<u64> {
         self.reads.watch(topic)
-    }
-}
-
-impl Metadata {
-    /// The members for which others may stand in.
-    pub(crate) fn down_members(&self, view: &View) -> Result<Vec<MemberId>> {
-        let nodes = view.nodes()?;
-        let is_up = |node: &&rows::Node| self.peers.down_for(node.id).is_none_or(|time| time < STAND_IN_AFTER);
-        let up = Vec::from_iter(nodes.iter().filter(|node| !node.removed).filter(is_up).map(|node| node.member));
-        Ok(view.members()?.iter().map(|member| member.id).filter(|member| !up.contains(member)).collect())
-    }
-
-    /// The replicas that a push to this node needs now.
-    fn rule(&self, view: &View, requirement: &DurabilityRequirement) -> Result<Requirement> {
-        let domains = view.failure_domains()?;
-        let rule =
-            domains.for_blobs(requirement.durability, &requirement.placement, Some(self.reads.identity().member));
-        let down = if requirement.allows_stand_ins { self.down_members(view)? } else { Vec::new() };
-        Ok(domains.with_stand_ins(rule, &|member| down.contains(&member)))
     }
 }
 

@@ -1,6 +1,9 @@
 //! Drives a decommission on the leader. Other members first confirm the replicas that their rows list, in one scan of
 //! all blobs. `apply` then checks the rows, and waits for last replicas. Those are verified as they are fetched.
 //!
+//! The scan also waits at a blob that would lose its usual number of replicas while a region of its placement is unable
+//! to store it. `handoff` gives such a blob to a further stand-in.
+//!
 //! The scan has its own cursor. Pushes to the leaving member can rewind that of `apply`, so steps that waited for
 //! other members would never reach the end.
 
@@ -22,6 +25,7 @@ use state::view::{Error, View};
 use tracing::{debug, warn};
 
 use super::confirmer::{Confirmer, Question};
+use super::owners::{describe_wait, first_short_blob};
 use super::{DeletionGuard, Pass, Scan};
 use crate::context::cluster::blocking;
 use crate::model::error::BoxError;
@@ -124,7 +128,7 @@ pub(crate) async fn run(guard: Arc<DeletionGuard>) {
         loop {
             let mut pass = Pass::default();
             let result = guard.advance_decommission(&mut confirmation, &mut drain, &mut pass).await;
-            let is_waiting = confirmation.is_none() || pass.kept.cause.is_some();
+            let is_waiting = confirmation.is_none() || pass.should_retry;
             guard.publish(Scan::Decommission, pass);
             if let Err(error) = result {
                 debug!(%error, "decommission step failed; will retry");
@@ -233,7 +237,19 @@ impl DeletionGuard {
         let view = self.metadata.reads.local_view()?;
         let Confirmation { member, next: from, .. } = *scan;
         let excluded = scan.excluded.clone();
-        let (handovers, next) = blocking(move || read_page(&view, member, &excluded, from)).await?;
+        let read = move || {
+            let (handovers, next) = read_page(&view, member, &excluded, from)?;
+            let digests = Vec::from_iter(handovers.iter().map(|blob| blob.digest));
+            let short = first_short_blob(&view, member, &excluded, &digests)?;
+            let wait = short.map(|digest| describe_wait(&view, member, &excluded, &digest)).transpose()?;
+            Ok((handovers, next, wait))
+        };
+        let (handovers, next, wait) = blocking(read).await?;
+        if wait.is_some() {
+            pass.should_retry = true;
+            pass.kept.leave_waits_for = wait;
+            return Ok(());
+        }
         scan.next = next;
         if let Some((blocker, size)) = self.first_unconfirmed(handovers, &mut pass.confirmer).await {
             scan.next = Some(blocker);
@@ -241,6 +257,8 @@ impl DeletionGuard {
             let cause =
                 || format!("{} cannot leave until another {other} confirms {blocker}", self.member_name(member));
             pass.kept.defer(blocker, size, cause);
+            pass.should_retry = true;
+            pass.kept.leave_waits_for = Some(format!("another {other} to confirm its replica of {blocker}"));
         }
         if scan.next.is_none() {
             let now = clock::now();
@@ -287,6 +305,8 @@ impl DeletionGuard {
         let Some((member, progress)) = active else { return Ok(()) };
         let new = Drain { member, started: clock::now(), uploads: None };
         if !self.is_drained(drain.insert(previous_drain.filter(|drain| drain.member == member).unwrap_or(new))).await? {
+            let name = self.member_name(member);
+            pass.kept.leave_waits_for = Some(format!("the clients of {name} to finish their uploads and move away"));
             return Ok(());
         }
         let scan = confirmation.insert(self.current_scan(previous, member, progress.unreachable).await?);
@@ -296,7 +316,9 @@ impl DeletionGuard {
         let unreachable = scan.excluded.clone();
         let progress = reads.local_view()?.member(member)?.and_then(|row| row.decommission);
         let Some(Decommission { next: from, .. }) = progress else { return Ok(()) };
-        if reads.local_view()?.decommission_blocker(member, &unreachable)?.is_some() {
+        let blocker = reads.local_view()?.decommission_blocker(member, &unreachable)?;
+        if let Some(blocker) = blocker {
+            pass.kept.leave_waits_for = Some(describe_wait(&reads.local_view()?, member, &unreachable, &blocker)?);
             return Ok(());
         }
         let blobs = u32::try_from(DECOMMISSION_BLOBS_MAX)?;

@@ -113,11 +113,12 @@ impl DeletionGuard {
             let mut claims = Vec::new();
             let mut replicas = Vec::new();
             for (file, blob) in &page {
-                if let Err(reason) = results.get(&file.digest).unwrap_or(&Err(Reason::Restore)) {
-                    self.count_kept(pass, file.digest, blob.size, *reason);
-                    if let Reason::NotFetched(owner) = reason {
-                        pass.kept.hold(*owner, file.digest, blob.size);
-                    }
+                let result = results.get(&file.digest).copied().unwrap_or(Err(Reason::Restore));
+                if let Err(Reason::NotFetched(owner)) = result {
+                    pass.should_retry = true;
+                    pass.kept.hold(owner, file.digest, blob.size);
+                } else if let Err(reason) = result {
+                    self.count_kept(pass, file.digest, blob.size, reason);
                 } else if let Some(removal) = self.context.blobs.claim_removal(file.digest, file.replica) {
                     claims.push((removal, blob.size));
                     replicas.push(*file);
@@ -136,12 +137,20 @@ impl DeletionGuard {
     async fn surplus_page(&self, last: Option<Digest>) -> Result<Vec<(ReplicaRef, Candidate)>, state::view::Error> {
         let view = self.metadata.reads.local_view()?;
         let store = self.context.blobs.store();
+        let zones = self.metadata.reads.zones()?;
+        let member = self.metadata.reads.identity().member;
         let read = move || {
             let mut page = Vec::new();
             for file in view.surplus(store, last.as_ref(), RELEASES_PER_COMMAND)? {
                 let digest = file.digest;
-                let size = view.blob(&digest)?.map_or(0, |blob| blob.size);
-                page.push((file, Candidate { digest, size, remaining: view.remaining_replicas(&digest, store)? }));
+                let (size, references) = view.blob(&digest)?.map_or((0, 0), |blob| (blob.size, blob.references));
+                let mut remaining = view.remaining_replicas(&digest, store)?;
+                // The departure of a region must not take the second replica with it, unless residency forbids that.
+                if remaining.is_complete() && references > 0 && view.has_one_region_left(&digest)? {
+                    let barred = view.barred_blobs(&zones, view.region_of(member)?, &[digest])?;
+                    remaining.has_enough_targets = !barred.is_empty();
+                }
+                page.push((file, Candidate { digest, size, remaining }));
             }
             Ok(page)
         };

@@ -6,7 +6,9 @@ use crate::tests::harness::{DEADLINE, Node, TestCluster};
 
 /// The progress counters that `node` collects for one blob.
 async fn progress_for(node: &Node, digest: Digest) -> (u64, u64) {
-    prioritize_everywhere(&node.fetcher, BTreeSet::from([digest]), &[], &[]).await.counters(&[digest], false)
+    prioritize_everywhere(&node.fetcher, BTreeSet::from([digest]), &[], &BTreeMap::new())
+        .await
+        .counters(&[digest], false)
 }
 
 /// An earlier backlog entry may take longer than the stall timeout, so its bytes must count as progress.
@@ -98,6 +100,15 @@ fn any_progress_resets_stall_timer() {
 /// The second at which a wait that is due after 15 s responds, and its response. `received` gives the bytes that
 /// the other member reports at each second, or `None` if it does not respond.
 fn response(is_extended: bool, received: impl Fn(u64) -> Option<u64>) -> Option<(u64, DurabilityStatus)> {
+    response_with(is_extended, received, |_| false)
+}
+
+/// Like [`response`]. `lacks_room` says at which seconds too few regions have room.
+fn response_with(
+    is_extended: bool,
+    received: impl Fn(u64) -> Option<u64>,
+    lacks_room: impl Fn(u64) -> bool,
+) -> Option<(u64, DurabilityStatus)> {
     let start = clock::now();
     let at = |second| start + Duration::from_secs(second);
     let digest = Digest::Sha256([1; 32]);
@@ -110,8 +121,8 @@ fn response(is_extended: bool, received: impl Fn(u64) -> Option<u64>) -> Option<
         deadline: at(900),
         stall: StallDetector { limit: Duration::from_secs(15), seen: (usize::MAX, 0, 0), since: start },
         needs_limited_regions: false,
-        stand_ins: Vec::new(),
-        stand_ins_asked: 0,
+        handoffs: BTreeMap::new(),
+        full_since: None,
         done: Some(done),
         span: None,
     };
@@ -119,7 +130,8 @@ fn response(is_extended: bool, received: impl Fn(u64) -> Option<u64>) -> Option<
         let member = |bytes| MemberProgress { is_ready: true, bytes, missing: BTreeSet::from([digest]) };
         let members = received(second).map(member).into_iter().collect();
         let progress = ClusterProgress { requested: BTreeSet::from([digest]), members };
-        wait.evaluate(&Shortfall::default(), &progress, at(second));
+        let without_room = BTreeSet::from_iter(lacks_room(second).then_some(digest));
+        wait.evaluate(&Shortfall { without_room, ..Shortfall::default() }, &progress, at(second));
         Some((second, outcome.try_recv().ok()?))
     })
 }
@@ -135,4 +147,10 @@ fn extended_wait_continues_while_bytes_arrive() {
 fn extended_wait_ends_when_replication_stalls() {
     assert_eq!(response(true, |_| None), Some((15, DurabilityStatus::Stalled)), "the region is down");
     assert_eq!(response(true, |_| Some(0)), Some((40, DurabilityStatus::Stalled)));
+}
+
+#[test]
+fn wait_ends_early_only_if_the_disks_stay_full() {
+    assert_eq!(response_with(true, Some, |_| true), Some((3, DurabilityStatus::Stalled)));
+    assert_eq!(response_with(false, Some, |second| second < 2), Some((15, DurabilityStatus::Replicating)));
 }

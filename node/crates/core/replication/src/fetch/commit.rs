@@ -98,7 +98,10 @@ pub(super) async fn store_staged(
         }
         return Ok(None);
     }
+    let part_bytes = fetcher.context.blobs.stored_part_bytes();
+    fetcher.store_watch.record_attempt(fetch.blob.size, part_bytes, runtime::clock::now());
     let stored = incoming.finish().await.map_err(|error| local_error(fetch, error))?;
+    fetcher.store_watch.record_success();
     fetcher.counters.durations.record(fetch.age());
     if let (Some(since_ms), Ok(now_ms)) = (info.wanted_since_ms, fetcher.context.cluster.time_ms()) {
         let by_cluster_time = Duration::from_millis(now_ms.saturating_sub(since_ms));

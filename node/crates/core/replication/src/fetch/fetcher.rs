@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use blobs::VolumeFault;
 use domain::{Digest, NodeId, ReplicaId};
 use parking_lot::Mutex;
-use runtime::DurationHistogram;
+use runtime::{DurationHistogram, clock};
 use state::view;
 use tokio::sync::{Notify, Semaphore};
 
@@ -19,11 +20,13 @@ use super::rate_limiter::RateLimiter;
 use super::retries::Retries;
 use super::slots::Slots;
 use super::staged_replicas::StagedReplicas;
+use super::store_watch::StoreWatch;
 use crate::context::Context;
 use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
-use crate::model::config::{SMALL_WRITES_MAX, UNCOMMITTED_MAX};
+use crate::model::config::{SMALL_WRITES_MAX, STAND_IN_AFTER, UNCOMMITTED_MAX};
 use crate::model::error::FetchError;
+use crate::model::handoff::StoreCondition;
 use crate::model::metadata::FetchProgress;
 use crate::model::order::chain_position;
 use crate::model::recent::RecentSet;
@@ -87,6 +90,7 @@ pub(crate) struct Fetcher {
     priorities: Mutex<Priorities>,
     /// The last blob for which the disk had too little space, with its size.
     pub(super) unfit: Mutex<Option<(Digest, u64)>>,
+    pub(super) store_watch: StoreWatch,
     /// The earliest monotonic time for the next rate-limited warning.
     warn_at_ms: AtomicU64,
 }
@@ -119,6 +123,7 @@ impl Fetcher {
             retries: Mutex::default(),
             priorities: Mutex::default(),
             unfit: Mutex::default(),
+            store_watch: StoreWatch::default(),
             warn_at_ms: AtomicU64::new(0),
             context,
         })
@@ -155,11 +160,26 @@ impl Fetcher {
             .await
     }
 
+    /// Prioritizes those of the blobs that this member lacks, and returns its progress.
+    pub(crate) async fn urge(
+        self: &Arc<Self>,
+        digests: Vec<Digest>,
+        is_stand_in: bool,
+    ) -> Result<FetchProgress, view::Error> {
+        let progress = self.progress(digests).await?;
+        if is_stand_in {
+            self.stand_in(&progress.missing);
+        } else {
+            self.prioritize(&progress.missing);
+        }
+        Ok(progress)
+    }
+
     fn read_progress(&self, digests: &[Digest]) -> Result<FetchProgress, FetchError> {
         // A fetch that has all its bytes still makes progress while the bucket stores its last parts.
         let stored = if self.inflight.is_storing() { self.context.blobs.stored_part_bytes() } else { 0 };
         let arrived = self.counters.arrived_bytes.load(Ordering::Relaxed) + stored;
-        let mut progress = FetchProgress { arrived, ..FetchProgress::default() };
+        let mut progress = FetchProgress { arrived, store: self.store_condition(), ..FetchProgress::default() };
         for digest in digests {
             if self.health.blob_info(digest)?.0.is_local() {
                 continue;
@@ -169,6 +189,24 @@ impl Fetcher {
             progress.received = progress.received.saturating_add(received);
         }
         Ok(progress)
+    }
+
+    fn store_condition(&self) -> StoreCondition {
+        let blobs = &self.context.blobs;
+        let space = blobs.space();
+        let fault = blobs.disk_fault();
+        // Until a blob has been refused, the store may still reclaim space for it.
+        let room = if space.free <= space.reserve || fault == Some(VolumeFault::Full) {
+            Some(0)
+        } else {
+            self.unfit_blob().map(|_| space.headroom())
+        };
+        let is_failing = fault.is_some_and(|fault| fault != VolumeFault::Full)
+            || blobs.stalled_for() >= STAND_IN_AFTER
+            || blobs.bucket_read_error().is_some()
+            || blobs.bucket_write_error().is_some()
+            || self.store_watch.is_overdue(blobs.stored_part_bytes(), clock::now());
+        StoreCondition { is_failing, room }
     }
 
     /// Counts bytes received for a wanted blob.
@@ -258,7 +296,7 @@ impl Fetcher {
         self.wake.notify_one();
     }
 
-    /// Fetches blobs outside their placement, because a region of that is down.
+    /// Fetches blobs outside their placement, because a region of that cannot store them.
     pub(crate) fn stand_in(&self, digests: &[Digest]) {
         digests.iter().for_each(|digest| _ = self.context.handoffs.insert(*digest));
         self.prioritize(digests);

@@ -110,8 +110,9 @@ pub(crate) const FAIR_QUEUE_BLOBS_MAX: usize = 16;
 pub(crate) const TRACKED_DIGESTS_MAX: usize = 10_000;
 /// The size of a verified chunk.
 pub(crate) const CHUNK_BYTES: u64 = limits::HASH_CHUNK_BYTES as u64;
-/// A stand-in takes a member's replicas once no node has reached it for this long. A restart takes less.
-pub(crate) const STAND_IN_AFTER: std::time::Duration = std::time::Duration::from_secs(10);
+/// A stand-in takes a member's replicas once it has been down, or has stored nothing, for this long. A restart takes
+/// less. With an election before it and a transfer after it, the first push still succeeds within 15 s.
+pub(crate) const STAND_IN_AFTER: std::time::Duration = std::time::Duration::from_secs(8);
 /// An upload that gets no bytes for this long stops replicating. The receivers keep what a checkpoint covers.
 pub(crate) const EAGER_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 /// The gRPC metadata key with which a sibling marks its pushes.

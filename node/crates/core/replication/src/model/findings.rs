@@ -118,6 +118,8 @@ pub struct KeptFiles {
     pub cause: Option<String>,
     /// The replicas that this node holds outside their placement, by the first member that has yet to fetch them.
     pub held: Vec<(MemberId, FileCount)>,
+    /// On the leader: what the running decommission waits for. Completes "waiting for".
+    pub leave_waits_for: Option<String>,
     /// The node protects the files that it found after a restore, recovery or join.
     pub is_unconfirmed: bool,
     /// Protected files of blobs that the metadata does not know.

@@ -1,9 +1,13 @@
 //! Results of metadata queries about blobs, their holders and their durability.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use blobs::handle::{BucketSection, ReplicaDescriptor};
 use domain::{Digest, Durability, MemberId, NodeId, RegionId, ReplicaId, RepositoryName, Revision};
 use state::rows::{self, Placement};
 use state::view::{self, View};
+
+use super::handoff::StoreCondition;
 
 /// One blob's metadata at one revision, from this node's point of view.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +21,7 @@ pub(crate) struct BlobInfo {
     pub(crate) holders: Vec<NodeId>,
     /// The cluster time since which this member has wanted the blob, if it does.
     pub(crate) wanted_since_ms: Option<u64>,
-    /// This member should hold the blob for a region that is down.
+    /// This member should hold the blob as a stand-in.
     pub(crate) is_handoff: bool,
     /// The node with the oldest replica, and the cluster time of that.
     pub(crate) origin: Option<(NodeId, u64)>,
@@ -143,7 +147,7 @@ pub(crate) struct ReplicaTargets {
     /// The nodes of each other failure domain, best first. Only one node of a group may get the blob, because a second
     /// would add nothing to the durability, and may cost a WAN transfer.
     pub(crate) groups: Vec<Vec<NodeId>>,
-    /// The nodes of `groups` that are outside the placement, and may stand in for a region that is down.
+    /// The nodes of `groups` that are outside the placement, and may stand in.
     pub(crate) stand_ins: Vec<NodeId>,
 }
 
@@ -154,7 +158,7 @@ pub enum DurabilityStatus {
     Durable,
     /// The response is due while data is still arriving. The blobs keep their priority.
     Replicating,
-    /// Bytes have stopped arriving, too few regions exist, or the deadline has passed.
+    /// Bytes have stopped arriving, too few regions exist or have room, or the deadline has passed.
     Stalled,
 }
 
@@ -169,9 +173,10 @@ pub(crate) struct Shortfall {
     pub(crate) awaits_backfill: bool,
     /// There are too few regions, even counting those that are still joining.
     pub(crate) is_unsatisfiable: bool,
-    /// The nodes that can stand in for regions that are down, and how many of them are needed.
-    pub(crate) stand_ins: Vec<NodeId>,
-    pub(crate) stand_ins_needed: usize,
+    /// The stand-ins to ask for each blob that needs any.
+    pub(crate) stand_ins: BTreeMap<Digest, Vec<NodeId>>,
+    /// The blobs that cannot become durable until a disk has more space.
+    pub(crate) without_room: BTreeSet<Digest>,
 }
 
 /// The number of replicas recorded for this store.
@@ -190,6 +195,7 @@ pub(crate) struct FetchProgress {
     /// Bytes of any wanted blob received since process start.
     pub(crate) arrived: u64,
     pub(crate) missing: Vec<Digest>,
+    pub(crate) store: StoreCondition,
 }
 
 /// Describes a replica in this node's store for reading.

@@ -10,6 +10,7 @@ use proto::blobs as wire;
 
 use crate::model::config::CHUNK_BYTES;
 use crate::model::findings::ReplicaCondition;
+use crate::model::handoff::StoreCondition;
 use crate::model::metadata::FetchProgress;
 use crate::model::order::Supply;
 
@@ -101,20 +102,31 @@ impl From<ReadRequest> for wire::ReadRequest {
 pub(crate) fn encode_progress(requested: &[Digest], progress: &FetchProgress) -> wire::UrgeReply {
     let missing: BTreeSet<&Digest> = progress.missing.iter().collect();
     let indexes = (0u32..).zip(requested).filter(|(_, digest)| missing.contains(digest)).map(|(index, _)| index);
-    wire::UrgeReply { received_bytes: progress.received, lacking: indexes.collect(), arrived_bytes: progress.arrived }
+    wire::UrgeReply {
+        received_bytes: progress.received,
+        lacking: indexes.collect(),
+        arrived_bytes: progress.arrived,
+        store_fails: progress.store.is_failing,
+        room_bytes: progress.store.room,
+    }
 }
 
 /// The inverse of [`encode_progress`].
 pub(crate) fn decode_progress(requested: &[Digest], reply: wire::UrgeReply) -> Result<FetchProgress, MalformedMessage> {
-    let wire::UrgeReply { received_bytes: received, lacking: missing, arrived_bytes: arrived } = reply;
+    let wire::UrgeReply { received_bytes: received, lacking, arrived_bytes: arrived, store_fails, room_bytes } = reply;
     let digest = |position: &u32| {
         let digest = usize::try_from(*position).ok().and_then(|position| requested.get(position));
         digest.copied().ok_or_else(|| {
             malformed(format!("missing blob index {position} is out of range for {} digests", requested.len()))
         })
     };
-    let missing: Vec<Digest> = missing.iter().take(requested.len() + 1).map(digest).collect::<Result<_, _>>()?;
-    Ok(FetchProgress { received, arrived, missing })
+    let missing: Vec<Digest> = lacking.iter().take(requested.len() + 1).map(digest).collect::<Result<_, _>>()?;
+    Ok(FetchProgress {
+        received,
+        arrived,
+        missing,
+        store: StoreCondition { is_failing: store_fails, room: room_bytes },
+    })
 }
 
 /// The first message of a read response.

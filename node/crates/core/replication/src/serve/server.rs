@@ -290,12 +290,7 @@ impl Blobs for Server {
     async fn urge(&self, request: Request<wire::UrgeRequest>) -> Result<Response<wire::UrgeReply>, Status> {
         let wire::UrgeRequest { digests, stand_in } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
-        let progress = self.shared.fetcher.progress(digests.clone()).await.map_err(unavailable)?;
-        if stand_in {
-            self.shared.fetcher.stand_in(&progress.missing);
-        } else {
-            self.shared.fetcher.prioritize(&progress.missing);
-        }
+        let progress = self.shared.fetcher.urge(digests.clone(), stand_in).await.map_err(unavailable)?;
         Ok(Response::new(ours::encode_progress(&digests, &progress)))
     }
 

@@ -31,6 +31,7 @@ use crate::model::metadata::{
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, PeerName, ReplicaCount, ReplicaTargets,
     Shortfall,
 };
+use crate::model::receivers::Receivers;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// A timeout that no test reaches.
@@ -203,6 +204,7 @@ struct FakeCluster {
     test_cluster: Arc<TestCluster>,
     node: NodeId,
     store: StoreId,
+    receivers: Receivers,
 }
 
 impl Cluster for FakeCluster {
@@ -333,7 +335,12 @@ impl Cluster for FakeCluster {
         self.test_cluster.rows().paused
     }
 
-    fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall, view::Error> {
+    fn shortfall(
+        &self,
+        digests: &[Digest],
+        requirement: &DurabilityRequirement,
+        _: &[NodeId],
+    ) -> Result<Shortfall, view::Error> {
         let mut rows = self.test_cluster.rows();
         rows.durability_checks += digests.len();
         let origin = Some(member_of(self.node));
@@ -343,6 +350,10 @@ impl Cluster for FakeCluster {
         };
         let digests = digests.iter().filter(|digest| !is_met(digest)).copied().collect();
         Ok(Shortfall { digests, need: rule.need(), is_unsatisfiable: !rule.is_attainable(), ..Shortfall::default() })
+    }
+
+    fn receivers(&self) -> &Receivers {
+        &self.receivers
     }
 
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool, view::Error> {
@@ -514,7 +525,7 @@ impl Node {
         let store_config = blobs::Config::new(&root, cluster, directory.path().join("index"));
         let blobs = blobs::Handle::open(store_config, tasks.clone()).await.unwrap();
         let id = NodeId(id);
-        let port = FakeCluster { test_cluster: test_cluster.clone(), node: id, store };
+        let port = FakeCluster { test_cluster: test_cluster.clone(), node: id, store, receivers: Receivers::default() };
         let services = Services::new(config, Arc::new(port), blobs, tasks.clone());
         let reserved = Ports::reserve(1);
         let address = reserved.address(0);

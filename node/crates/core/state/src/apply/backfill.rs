@@ -12,12 +12,15 @@ use crate::table::read::ReadState;
 use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
-    /// Starts the scan from the first blob. The member does not count towards durability until the backfill completes.
+    /// Starts the scan from the first blob. The member is not ready until the backfill completes.
     ///
     /// The `remaining` counter is exact, with two exceptions. It stays at least 1 until the cursor reaches the end. It
     /// is an upper bound if the member holds blobs and its backlog is too large for one command to read.
     pub(super) fn restart_backfill(&mut self, member: MemberId, has_reopened_store: bool) -> Result<(), Error> {
         let Some(mut row) = self.state.member(member)? else { return Ok(()) };
+        if row.state == MemberState::Ready {
+            self.set_rebuilding(member, true)?;
+        }
         row.state = MemberState::Backfilling;
         self.state.put(space::member(member), &row)?;
         self.start_tag_scan(member)?;

@@ -22,7 +22,7 @@ pub(super) struct PlacedPolicy {
     durability: Durability,
 }
 
-/// True if other regions may hold the blobs of `name` while regions of its placement are down.
+/// True if other regions may hold the blobs of `name` while regions of its placement cannot.
 pub(crate) fn allows_stand_ins(state: &impl ReadState, name: &str, durability: Durability) -> Result<bool, Error> {
     Ok(durability.allows_stand_ins()
         && state.is_level_active(HANDOFF_LEVEL)?

@@ -26,8 +26,8 @@ impl ApplyContext<'_> {
     pub(super) fn put_manifest(&mut self, put: &PutManifest) -> ApplyResult {
         let stored = self.with_stored_envelope(put)?;
         let put = stored.as_ref().unwrap_or(put);
-        // Only the proposer knows who is down, and it waits for the others. Here any region's replica counts, because
-        // it stays until the placement has its own.
+        // Only the proposer knows which regions can take the blobs. Here any region's replica counts, because it
+        // stays until the placement has its own.
         let mut validated = validate_put(self.state, put, self.proposal.member, self.rules, self.ingest(), &|_| true)?;
         if let Some(legacy) = self.legacy {
             validated.annotations.clone_from(&legacy.annotations);

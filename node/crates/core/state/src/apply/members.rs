@@ -4,7 +4,7 @@ use domain::event::Kind;
 use domain::{MemberId, NodeId};
 
 use super::{ApplyContext, ApplyError, ApplyResult, require};
-use crate::level::AUDIT_LEVEL;
+use crate::level::{AUDIT_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{EventData, MemberState, region_started_by};
 use crate::table::Error;
@@ -62,6 +62,8 @@ impl ApplyContext<'_> {
             self.end_decommission(member)?;
             if member != survivor.member && row.state != MemberState::Leaving {
                 self.reset_joining_member(member, MemberRow { state: MemberState::Joining, ..row })?;
+                // The survivor must take pushes alone.
+                self.set_rebuilding(member, false)?;
             }
         }
         Ok(Outcome::Done)
@@ -70,9 +72,20 @@ impl ApplyContext<'_> {
     /// Resets a member that is waiting for its node to join. Keeps the backlog. The backfill sets its cursor and
     /// counters when it starts.
     pub(super) fn reset_joining_member(&mut self, member: MemberId, row: MemberRow) -> Result<(), Error> {
+        if self.state.member(member)?.is_some_and(|before| before.state == MemberState::Ready) {
+            self.set_rebuilding(member, true)?;
+        }
         self.state.put(space::member(member), &row)?;
         let counters = MemberCounters { wanted: self.state.member_counters(member)?.wanted, ..Default::default() };
         self.state.put(space::member_counters(member), &counters)
+    }
+
+    /// See [`crate::rows::MemberDomain::is_rebuilding`].
+    pub(super) fn set_rebuilding(&mut self, member: MemberId, is_rebuilding: bool) -> Result<(), Error> {
+        if self.meta.format_level < SAFE_DEFAULTS_LEVEL {
+            return Ok(());
+        }
+        self.state.set(space::rebuilding(member), is_rebuilding.then_some(&Marker))
     }
 
     pub(super) fn set_node_address(&mut self, node: NodeId, peer_address: &str) -> ApplyResult {
@@ -99,6 +112,7 @@ impl ApplyContext<'_> {
             (from, to) => return Err(InvalidCommand::StateTransition { member, from, to }.into()),
         }
         row.state = MemberState::Ready;
+        self.set_rebuilding(member, false)?;
         if self.state.siblings(member)?.iter().all(|(_, sibling)| sibling.state != MemberState::Ready) {
             self.events.push(EventData::for_name(Kind::RegionJoined, row.region_name()));
         }
@@ -140,6 +154,7 @@ impl ApplyContext<'_> {
     pub(super) fn evict_member(&mut self, member: MemberId) -> Result<(), Error> {
         self.end_decommission(member)?;
         self.remove_from_consensus(member)?;
+        self.set_rebuilding(member, false)?;
         if let Some(mut row) = self.state.member(member)? {
             let was_cordoned = self.is_region_cordoned(row.region(member))?;
             row.state = MemberState::Leaving;

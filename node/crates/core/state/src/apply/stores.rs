@@ -68,7 +68,7 @@ impl ApplyContext<'_> {
         }
         let is_replicating = matches!(member_row.state, MemberState::Backfilling | MemberState::Ready);
         if is_replicating && (replaced || store_reopened) && !self.state.is_witness(member)? {
-            // The member's set of replicas has changed. It must backfill before it counts towards durability again.
+            // The member's set of replicas has changed. It must backfill before it is ready again.
             self.restart_backfill(member, store_reopened)?;
         }
         Ok(Outcome::StoreOpened { boot })

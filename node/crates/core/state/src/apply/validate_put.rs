@@ -48,14 +48,15 @@ pub(super) struct ValidatedPut {
     pub(super) annotations: Option<String>,
 }
 
-/// Validates a push that `origin_member` received. Stand-ins count only for the members that are down.
+/// Validates a push that `origin_member` received. Stand-ins count for the members that `is_unable` names. `apply`
+/// names every member, so that any region's replica counts there. The proposer has already waited for the able ones.
 pub(super) fn validate_put(
     state: &impl ReadState,
     put: &PutManifest,
     origin_member: MemberId,
     rules: &Rules,
     ingest: Option<&Ingest>,
-    is_down: &dyn Fn(MemberId) -> bool,
+    is_unable: &dyn Fn(MemberId) -> bool,
 ) -> Result<ValidatedPut, ApplyError> {
     check_limits(put, rules)?;
     // Security control: block-push
@@ -108,10 +109,11 @@ pub(super) fn validate_put(
     // Such a manifest needs no children at all, and a pull is waiting for it.
     if !is_on_demand && !is_replay {
         let domains = state.failure_domains()?;
-        let mut requirement = domains.for_blobs(policy.durability, &placement, Some(origin_member));
-        if super::durability::allows_stand_ins(state, put.repository.as_str(), policy.durability)? {
-            requirement = domains.with_stand_ins(requirement, is_down);
-        }
+        let requirement = if super::durability::allows_stand_ins(state, put.repository.as_str(), policy.durability)? {
+            domains.with_stand_ins(policy.durability, &placement, Some(origin_member), is_unable)
+        } else {
+            domains.for_blobs(policy.durability, &placement, Some(origin_member))
+        };
         check_durability(&children, &requirement)?;
     }
     Ok(ValidatedPut { children, tags, existing, annotations })

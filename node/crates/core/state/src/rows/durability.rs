@@ -2,6 +2,7 @@
 //!
 //! `apply` decides with these functions, so their results are part of the format level.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::injected::{Bug, is_active};
@@ -21,6 +22,8 @@ pub struct MemberDomain {
     pub bucket: Option<StoreId>,
     /// The member has finished its backfill.
     pub is_ready: bool,
+    /// The member has been ready, and is joining or backfilling again. Unlike a new member, it is part of the layout.
+    pub is_rebuilding: bool,
     /// The member has not been removed, and is not being decommissioned.
     pub is_staying: bool,
     pub is_witness: bool,
@@ -102,28 +105,62 @@ impl FailureDomains {
         requirement
     }
 
-    /// Lets other regions, including witnesses, hold the replicas that a rule of [`Self::for_blobs`] lacks because
-    /// members are down. A placement that could not meet the rule anyway gets no stand-ins.
-    pub fn with_stand_ins(&self, mut rule: Requirement, is_down: &dyn Fn(MemberId) -> bool) -> Requirement {
-        let up = rule.count(rule.members().filter(|member| !is_down(*member)));
-        if up >= rule.need || rule.is_within_region || !rule.is_met(rule.members()) {
-            return rule;
+    /// Like [`Self::for_blobs`], for a push whose replicas may be in any region. It needs the layout's usual number of
+    /// them, also while a member is rebuilding. Other regions, including witnesses, hold those that are lacking because
+    /// members are unable to store the blob. A placement that could not meet the rule anyway gets no stand-ins.
+    pub fn with_stand_ins(
+        &self,
+        durability: Durability,
+        placement: &Placement,
+        origin: Option<MemberId>,
+        is_unable: &dyn Fn(MemberId) -> bool,
+    ) -> Requirement {
+        let layout = self.usual_layout();
+        let mut rule = layout.for_blobs(durability, placement, origin);
+        let able = rule.count(rule.members().filter(|member| !is_unable(*member)));
+        if able < rule.need && !rule.is_within_region && rule.is_met(rule.members()) {
+            rule.stand_ins_max = rule.need - able;
+            layout.add_stand_ins(&mut rule);
         }
-        rule.stand_ins_max = rule.need - up;
+        rule
+    }
+
+    /// Replicas of a stored blob in any `need` regions. All members but its `targets` are stand-ins.
+    pub fn for_stored_blob(&self, need: u32, targets: &[MemberId]) -> Requirement {
+        let layout = self.usual_layout();
+        let mut placed = layout.ready(&Placement::Everywhere);
+        placed.retain(|member| targets.contains(member));
+        let domains = placed.into_iter().map(|member| (member, layout.storage_domain(member))).collect();
+        let mut rule =
+            Requirement { need, domains, stand_ins_max: need, is_attainable: true, ..Requirement::default() };
+        layout.add_stand_ins(&mut rule);
+        rule
+    }
+
+    fn add_stand_ins(&self, rule: &mut Requirement) {
         for (id, _) in self.0.iter().filter(|(_, member)| member.is_ready && member.is_staying) {
             if !rule.domains.contains_key(id) {
                 rule.domains.insert(*id, self.storage_domain(*id));
                 rule.stand_ins.push(*id);
             }
         }
-        rule
+    }
+
+    /// The cluster as it will be once the rebuilding members are ready again.
+    fn usual_layout(&self) -> Cow<'_, FailureDomains> {
+        let mut layout = Cow::Borrowed(self);
+        if self.0.values().any(|member| member.is_rebuilding) {
+            layout.to_mut().0.values_mut().for_each(|member| member.is_ready |= member.is_rebuilding);
+        }
+        layout
     }
 
     /// The logs that must have a write. The placement decides how many regions are needed, but every ready region
-    /// counts, because all of them have the metadata. So does a witness, wherever it could stand in for blobs. Logs are
-    /// on disks, so buckets do not matter.
+    /// counts, because all of them have the metadata. So do a witness and a rebuilding member, wherever the durability
+    /// allows stand-ins. Logs are on disks, so buckets do not matter.
     pub fn for_log(&self, durability: Durability, placement: &Placement) -> Requirement {
-        let regions = self.ready(placement).into_iter().map(|member| self.region_domain(member));
+        let layout = if durability.allows_stand_ins() { self.usual_layout() } else { Cow::Borrowed(self) };
+        let regions = layout.ready(placement).into_iter().map(|member| self.region_domain(member));
         let need = durability.required_replicas(count_distinct(regions));
         let entry = |member: MemberId| {
             (member, if is_active(Bug::CountSiblingLogs) { Domain::Member(member) } else { self.region_domain(member) })
@@ -131,7 +168,7 @@ impl FailureDomains {
         let counts = |(_, member): &(&MemberId, &MemberDomain)| {
             member.is_ready && member.is_staying && (!member.is_witness || durability.allows_stand_ins())
         };
-        let domains = self.0.iter().filter(counts).map(|(id, _)| entry(*id)).collect();
+        let domains = layout.0.iter().filter(counts).map(|(id, _)| entry(*id)).collect();
         let staying = count_distinct(self.placed(&Placement::Everywhere).map(|(_, member)| member.region));
         Requirement { need, domains, is_attainable: need <= staying, ..Requirement::default() }
     }
@@ -221,11 +258,6 @@ impl Requirement {
 
     pub fn is_stand_in(&self, member: MemberId) -> bool {
         self.stand_ins.contains(&member)
-    }
-
-    /// How many of the replicas must be in stand-ins.
-    pub fn stand_ins_needed(&self) -> u32 {
-        self.stand_ins_max
     }
 
     pub fn is_met(&self, holders: impl IntoIterator<Item = MemberId>) -> bool {

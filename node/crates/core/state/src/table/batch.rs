@@ -40,6 +40,7 @@ pub(super) const CLUSTER_SPACES: &[Space] = &[
     Space::Decommissions,
     Space::Witnesses,
     Space::Paused,
+    Space::Rebuilding,
     Space::SharedBuckets,
     Space::Policies,
     Space::Placements,

@@ -168,6 +168,7 @@ fn later_rows(lines: &mut GoldenLines) {
     lines.row("deleted-tag", &space::deleted_tag(60_000, &name, &tag), &DeletedTagRow(Revision(9)));
     lines.row("witness", &space::witness(MemberId(2)), &Marker);
     lines.row("paused", &space::paused(MemberId(2)), &Marker);
+    lines.row("rebuilding", &space::rebuilding(MemberId(2)), &Marker);
     let placement = Placement::Regions([RegionId(1), RegionId(3)].into());
     lines.row("placement", &space::placement("team"), &placement);
     let placement_move =

@@ -244,6 +244,7 @@ pub(crate) trait ReadState {
                 zone: row.zone(),
                 bucket: store.and_then(|(store, _)| buckets.bucket_of(*store)),
                 is_ready: row.state == MemberState::Ready,
+                is_rebuilding: row.state != MemberState::Ready && self.contains_key(&space::rebuilding(id))?,
                 is_staying: row.state != MemberState::Leaving && Some(id) != leaving,
                 is_witness: self.is_witness(id)?,
             };

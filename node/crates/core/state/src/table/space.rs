@@ -206,6 +206,10 @@ pub(crate) fn paused(member: MemberId) -> Vec<u8> {
     KeyBuilder::new(Space::Paused).member(member).build()
 }
 
+pub(crate) fn rebuilding(member: MemberId) -> Vec<u8> {
+    KeyBuilder::new(Space::Rebuilding).member(member).build()
+}
+
 pub(crate) fn shared_bucket(store: StoreId) -> Vec<u8> {
     KeyBuilder::new(Space::SharedBuckets).store(store).build()
 }

@@ -101,7 +101,7 @@ impl View {
         Ok(rows.into_iter().map(|(prefix, FlagRow(is_strict))| (prefix, is_strict)).collect())
     }
 
-    /// True if other regions may hold the blobs of `name` while regions of its placement are down.
+    /// True if other regions may hold the blobs of `name` while regions of its placement cannot.
     pub fn allows_stand_ins(&self, name: &str) -> Result<bool, Error> {
         Ok(crate::apply::allows_stand_ins(&self.rows, name, self.rows.effective_policy(name)?.1.durability)?)
     }

@@ -159,15 +159,15 @@ impl View {
     }
 
     /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
-    /// sending its body through the log. Stand-ins count for the members that are `down`.
+    /// sending its body through the log. Stand-ins count for the members that are `unable`.
     pub fn dry_run_ingest(
         &self,
         put: &PutManifest,
         origin_member: MemberId,
         ingest: Option<&Ingest>,
-        down: &[MemberId],
+        unable: &[MemberId],
     ) -> Result<Option<Refusal>, Error> {
-        Ok(apply::dry_run_put(&self.rows, put, origin_member, ingest, down)?)
+        Ok(apply::dry_run_put(&self.rows, put, origin_member, ingest, unable)?)
     }
 
     /// Returns the effective setting of a repository or prefix.

@@ -125,7 +125,7 @@ impl View {
                 }
             }
             if !candidates.is_empty() {
-                self.visit_blob_entries(zones, zone, Some(&candidates), &mut |digest| {
+                self.visit_blob_entries(zones, zone, Some(&candidates), &mut |_, digest| {
                     other_entries
                         .entry(digest)
                         .and_modify(|blob_entries| *blob_entries = blob_entries.saturating_sub(1));
@@ -155,7 +155,7 @@ impl View {
         let mut found = ReplicasOutside::default();
         for zone in zones.by_prefix.values().filter(|zone| zone.is_strict) {
             let is_moving = self.placement_move()?.is_some_and(|row| covers(&row.prefix, &zone.prefix));
-            self.visit_blob_entries(zones, zone, None, &mut |digest| {
+            self.visit_blob_entries(zones, zone, None, &mut |_, digest| {
                 found.entries_read += 1;
                 for (store, region) in stores.iter().filter(|(_, region)| !zone.permits(*region)) {
                     if self.replica_in(&digest, *store)?.is_none() {
@@ -188,12 +188,12 @@ impl View {
     }
 
     /// Calls `visit` for each entry of any kind in a zone. With `only`, it seeks past the entries of other blobs.
-    fn visit_blob_entries(
+    pub(super) fn visit_blob_entries(
         &self,
         zones: &Zones,
         zone: &Zone,
         only: Option<&BTreeSet<Digest>>,
-        visit: &mut dyn FnMut(Digest) -> Result<(), Error>,
+        visit: &mut dyn FnMut(&RepositoryName, Digest) -> Result<(), Error>,
     ) -> Result<(), Error> {
         for space in [Space::BlobEntries, Space::TrashBlobEntries, Space::ScanBlobEntries] {
             let mut cursor = KeyBuilder::new(space).raw(zone.prefix.as_bytes()).build();
@@ -211,7 +211,7 @@ impl View {
                     Some(next) if *next != digest => in_repository.digest(next).build(),
                     Some(_) => {
                         if space != Space::BlobEntries || decode::<BlobEntry>(&key, &value)?.present {
-                            visit(digest)?;
+                            visit(&repository, digest)?;
                         }
                         in_repository.digest(&digest).raw(&[0]).build()
                     }

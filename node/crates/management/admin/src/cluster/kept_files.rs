@@ -5,9 +5,9 @@ use consensus::{Origin, ReadConsistency};
 use domain::units::format_size;
 use domain::{Digest, MemberId, NodeId};
 use futures_util::future::join_all;
-use itertools::Itertools as _;
+use health::units;
 use proto::admin::HeldBlobs;
-use replication::handle::{FileCount, FormerParts, KeptFiles};
+use replication::handle::{FileCount, FormerParts, KeptFiles, Obstacle};
 use state::rows::{FailureDomains, MemberState};
 use state::view::{Error as StateError, View};
 
@@ -42,12 +42,31 @@ pub(crate) fn unfit_warning(services: &Services) -> Option<Problem> {
     Some(ProblemCode::BlobDoesNotFit.with(message))
 }
 
-pub(crate) fn warnings(kept: &KeptFiles, held: &[HeldBlobs]) -> Vec<Problem> {
+/// One warning for each member that cannot store what this node holds for it. One that can shows a backlog instead.
+pub(crate) fn stand_in_warnings(services: &Services, kept: &KeptFiles) -> Result<Vec<Problem>, StateError> {
+    let mut warnings = Vec::new();
+    if kept.held.is_empty() {
+        return Ok(warnings);
+    }
+    let view = services.metadata.local_view()?;
+    let nodes = view.nodes()?;
+    let conditions = services.availability.conditions();
+    for (owner, count) in &kept.held {
+        let Some(name) = view.member(*owner)?.map(|row| row.name) else { continue };
+        let obstacle = services.replication.obstacles(&view, count.bytes)?.get(owner).map(Obstacle::to_string);
+        let Some(cause) = conditions.write_fault(&nodes, *owner).map(str::to_owned).or(obstacle) else { continue };
+        warnings.push(ProblemCode::StandIn.with(format!(
+            "holds {} ({}) for {name}; it stands in for {name}, which {cause}",
+            units::count(count.files, "blob"),
+            units::bytes(count.bytes)
+        )));
+    }
+    Ok(warnings)
+}
+
+pub(crate) fn warnings(kept: &KeptFiles) -> Vec<Problem> {
     let deferred = kept.cause.as_ref().map(|cause| {
-        let owners = held.iter().map(|it| format!("{} ({})", it.owner, format_size(it.bytes))).join(" and ");
-        let role = if owners.is_empty() { String::new() } else { format!("stands in for {owners}, so ") };
-        let files = describe(&kept.deferred);
-        ProblemCode::DeletionDeferred.with(format!("{role}the deletion of {files} is deferred: {cause}"))
+        ProblemCode::DeletionDeferred.with(format!("the deletion of {} is deferred: {cause}", describe(&kept.deferred)))
     });
     let unconfirmed = kept.is_unconfirmed.then(|| {
         ProblemCode::RestoreUnconfirmed.with(format!(

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use domain::MemberId;
 use policy::describe_prefix;
-use state::rows::{FailureDomains, Policy, Requirement};
+use state::rows::{FailureDomains, MemberState, Policy, Requirement};
 use state::view::{Error, View};
 
 const LISTED_MAX: usize = 20;
@@ -36,6 +37,22 @@ pub(crate) fn lost_protections(view: &View, after: &FailureDomains) -> Result<Ve
         warnings.push(format!("pushes to {more} more prefixes become less durable; see `cluster-cli policy show`"));
     }
     Ok(warnings)
+}
+
+/// A warning if the departure of these members leaves one of several regions to store the blobs.
+pub(crate) fn last_storage_region(view: &View, leaving: &[MemberId]) -> Result<Option<String>, Error> {
+    let mut regions = view.regions()?;
+    regions.retain(|region| !region.is_witness() && region.state() != MemberState::Leaving);
+    let before = regions.len();
+    regions.retain(|region| region.current_members().any(|member| !leaving.contains(&member.id)));
+    Ok(match &regions[..] {
+        [only] if before > 1 => {
+            let extent =
+                if only.current_members().count() > 1 { "is in only one region" } else { "has only one replica" };
+            Some(format!("only {} then stores blobs, so every layer {extent}", only.name))
+        }
+        _ => None,
+    })
 }
 
 /// What a push needs under `new`, if that is less than under `old`.

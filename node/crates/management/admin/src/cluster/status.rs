@@ -43,7 +43,9 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         fill_replication(&mut status, &services);
         let kept = services.replication.deletion_guard().kept_files();
         status.held = kept_files::held(&services, &kept);
-        status.warnings.extend(kept_files::warnings(&kept, &status.held));
+        status.leave_waits_for = kept.leave_waits_for.clone().unwrap_or_default();
+        status.warnings.extend(kept_files::stand_in_warnings(&services, &kept).unwrap_or_default());
+        status.warnings.extend(kept_files::warnings(&kept));
         status.warnings.extend(kept_files::unfit_warning(&services));
         status.warnings.extend(crate::images::uploads::disk_warning(&services));
         status.warnings.extend(services.replication.watermark_failure().as_deref().map(kept_files::watermark_warning));

@@ -75,21 +75,35 @@ pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
 fn single_replica_warnings(view: &View) -> Result<Vec<String>, StateError> {
     let (regions, domains) = (view.regions()?, view.failure_domains()?);
     let stays = |region: &&Region| region.is_staying();
-    let warning = |(prefix, placement): (String, Placement)| {
-        let Placement::Regions(assigned) = placement else { return None };
+    let mut warnings = Vec::from_iter(only_storage_region(regions.iter().filter(stays)));
+    for (prefix, placement) in view.placements()? {
+        let Placement::Regions(assigned) = placement else { continue };
         let remaining: Vec<&Region> =
             regions.iter().filter(stays).filter(|region| assigned.contains(&region.id)).collect();
         let members = remaining.iter().flat_map(|region| &region.members).map(|member| member.id);
         let is_reduced = remaining.len() < assigned.len() && domains.count(members) == 1;
-        let only = remaining.first().filter(|_| is_reduced)?;
-        Some(format!(
-            "`{prefix}` has only one replica, in {}, because other regions of its placement have left; add one with: \
-             cluster-cli policy set {scope} --placement {0},REGION",
-            only.name,
+        let Some(only) = remaining.first().filter(|_| is_reduced) else { continue };
+        let name = &only.name;
+        let state = if only.members.iter().all(|member| member.wanted_blobs > 0) {
+            format!("will have only one replica, once {name} has stored its backlog")
+        } else {
+            format!("has only one replica, in {name}")
+        };
+        warnings.push(format!(
+            "`{prefix}` {state}, because other regions of its placement have left; add one with: \
+             cluster-cli policy set {scope} --placement {name},REGION",
             scope = prefix_argument(&prefix)
-        ))
-    };
-    Ok(view.placements()?.into_iter().filter_map(warning).collect())
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Warns if a cluster of several regions stores blobs in only one. Its witness protects the metadata, but no layer.
+fn only_storage_region<'a>(regions: impl Iterator<Item = &'a Region>) -> Option<String> {
+    let (witnesses, storing): (Vec<&Region>, Vec<&Region>) = regions.partition(|region| region.is_witness());
+    let ([_, ..], [only]) = (&witnesses[..], &storing[..]) else { return None };
+    let extent = if only.current_members().count() > 1 { "is in only one region" } else { "has only one replica" };
+    Some(format!("only {} stores blobs, so every layer that no witness holds {extent}; join another region", only.name))
 }
 
 #[boxed]

@@ -7,7 +7,7 @@ use boxed::boxed;
 use domain::{Coordinates, RegionId, Role};
 use health::fault_tolerance::FaultTolerance;
 use health::pushes::Pushes;
-use health::verdict::{Verdict, is_join_progress};
+use health::verdict::{Verdict, describe_service, is_join_progress};
 use health::{cluster, problems, remedies};
 use runtime::clock;
 use state::Resource;
@@ -70,6 +70,7 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
         verdict: overview.verdict,
         summary: overview.summary.clone(),
         pulls: describe_pulls(context, cluster),
+        service: describe_service(cluster),
         writes_ok: cluster.writes_ok,
         pushes: Pushes::of(cluster),
         broken_links: health::links::broken_links(cluster),
@@ -116,6 +117,7 @@ fn explain(context: &Context, cluster: &cluster::Cluster, problem: problems::Pro
         "node_unreachable" => ("its node does not respond", "Use another region, and tell an operator if this lasts."),
         "no_quorum" => (problems::no_quorum_cause(cluster), "Retry pushes later, or try another region."),
         "link_broken" => (message.as_str(), "Tell an operator if this lasts."),
+        "stand_in" if may_see_figures(context) => (message.as_str(), next_step.as_str()),
         _ if may_see_figures(context) => ("`cluster-cli status` shows the details", next_step.as_str()),
         _ => return None,
     };

@@ -40,12 +40,23 @@ fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterato
 
 /// The title of the cluster's lost quorum already says that writes are unavailable.
 fn cause<'a>(status: &Status, problem: &'a Problem) -> &'a str {
-    if problem.code == "no_quorum" && problem.region.is_none() { status.no_quorum_cause } else { &problem.message }
+    if problem.code == "no_quorum" && problem.region.is_none() {
+        return status.no_quorum_cause;
+    }
+    stand_in_parts(problem).map_or(&problem.message, |(_, cause)| cause)
+}
+
+/// What a stand-in holds, in the words of `cluster-cli usage`, and why.
+fn stand_in_parts(problem: &Problem) -> Option<(&str, &str)> {
+    problem.message.split_once("; ").filter(|_| problem.code == "stand_in")
 }
 
 fn title(status: &Status, problem: &Problem) -> String {
     let Some(region) = &problem.region else { return problem.title.to_owned() };
     let name = problem.member.as_ref().unwrap_or(region);
+    if let Some((held, _)) = stand_in_parts(problem) {
+        return format!("{name} {held}");
+    }
     let since = status.region(region).and_then(|region| labels::member_since(region.member(name)?));
     match since.filter(|_| problem.code == "node_unreachable") {
         Some(since) => format!("{name} has been unreachable {since}"),

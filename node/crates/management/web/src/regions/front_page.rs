@@ -28,7 +28,11 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         (findings::warnings(&status, None))
     };
     let tone = tone(&status);
-    let verdict = html! { @if status.verdict == Verdict::ReadOnly { (status.pulls) " " } (status.summary) };
+    let verdict = match status.verdict {
+        Verdict::Unknown => status.summary.clone(),
+        Verdict::ReadOnly => format!("{} {}", status.pulls, status.summary),
+        Verdict::Ok | Verdict::Degraded => format!("{} {}", status.service, status.summary),
+    };
     let heading = html! { span.verdict.(tone.class) { (tone.icon()) span { (verdict) } } };
     let page = Page::new(Nav::Regions, "Regions", body).heading(heading).subtitle(subtitle(&status));
     Ok(Page { has_outage_notice: false, ..page.actions(html! { (name::button(&status)) (add::button(&request)) }) })

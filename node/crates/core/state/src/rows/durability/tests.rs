@@ -93,6 +93,18 @@ fn two_copies_outlast_a_replacement_but_never_wait_for_a_backfill() {
 }
 
 #[test]
+fn rebuilding_members_count_wherever_stand_ins_may() {
+    let rebuild = |domains, members: &[u32]| {
+        let unready = change(domains, members, |member| member.is_ready = false);
+        change(unready, members, |member| member.is_rebuilding = true)
+    };
+    let siblings = rebuild(cluster(&[1, 1, 1]), &[2, 3]).with_stand_ins(Majority, EVERYWHERE, None, &|_| false);
+    assert!(!siblings.is_met(ids(&[1])) && siblings.is_met(ids(&[1, 3])));
+    let regions = rebuild(cluster(&[1, 1, 3]), &[3]);
+    assert_eq!([Majority, All].map(|durability| regions.for_log(durability, EVERYWHERE).need()), [2, 1]);
+}
+
+#[test]
 fn members_of_one_zone_count_once() {
     let rule = in_zone(cluster(&[1, 1, 1]), &[1, 2], "a").for_blobs(Majority, EVERYWHERE, None);
     assert!(!rule.is_met(ids(&[1, 2])) && rule.is_met(ids(&[2, 3])));

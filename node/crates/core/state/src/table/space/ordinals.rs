@@ -86,6 +86,8 @@ pub(crate) enum Space {
     SharedBuckets = 0x38,
     /// `{}` → read lease exclusions, Raft timing and leader placement.
     Consensus = 0x39,
+    /// `member` → empty. Present while a member that has been ready joins or backfills again.
+    Rebuilding = 0x3d,
     /// `prefix` → policy.
     Policies = 0x40,
     /// `name` → user or robot.

@@ -13,16 +13,17 @@ use state::rows::{Member, MemberState, Region};
 use state::view::{Error as StateError, View};
 
 use crate::cluster::dns_effects::{lost_mappings, stale_records};
-use crate::cluster::protections::lost_protections;
+use crate::cluster::protections::{last_storage_region, lost_protections};
 use crate::members::{Selection, Selector};
 use crate::paging::decode_cursor;
+use crate::peers::fetch_status;
 use crate::readiness::has_left;
 use crate::replica_scan::{BATCH_DURATION, Cursor, Scope, scan_batch};
 use crate::types::{CancelLeaveRequest, CancelLeaveResponse, LeaveRequest, LeaveResponse};
 use crate::{Error, Services};
 
-/// How long one call waits for the decommission to finish. The client then polls again.
-const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long one call waits for the decommission to finish. The client then learns what it waits for, and polls.
+const POLL_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The call that starts the decommission waits less, so that the client can report progress early.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Raft's membership and this node's removal can change without an applied entry.
@@ -78,6 +79,7 @@ pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -
             warnings = lost_protections(&view, &view.failure_domains()?.without(&members))?;
         }
         if after.is_empty() {
+            warnings.extend(last_storage_region(&view, &members)?);
             warnings.extend(lost_mappings(&view, &selection.region, &members)?);
             warnings.extend(stale_records(&view, &selection.region, &members)?);
         }
@@ -279,10 +281,21 @@ async fn wait_for_outcome(
         drop(view);
         let time_left = deadline.saturating_duration_since(clock::now());
         if time_left.is_zero() {
-            return Ok(LeaveResponse { revision: started_at.0, under_way: true, vote_needed, ..Default::default() });
+            let waits_for = waits_for(services).await.unwrap_or_default();
+            let revision = started_at.0;
+            return Ok(LeaveResponse { revision, under_way: true, vote_needed, waits_for, ..Default::default() });
         }
         drop(tokio::time::timeout(time_left.min(RECHECK_INTERVAL), applied.changed()).await);
     }
+}
+
+/// Asks the leader, which drives the decommission.
+async fn waits_for(services: &Services) -> Option<String> {
+    let leader = services.metadata.quorum().leader?;
+    if leader == services.metadata.identity().node {
+        return services.replication.deletion_guard().kept_files().leave_waits_for;
+    }
+    Some(fetch_status(services, leader).await.ok()?.leave_waits_for)
 }
 
 /// Whether Raft still depends on a node of a removed member. Such a node must not be stopped yet.

@@ -26,7 +26,7 @@ pub(crate) struct NodeCondition {
     pub(super) has_unlisted_damage: bool,
 }
 
-pub(super) const DOWN: &str = "is down";
+const DOWN: &str = "is down";
 
 static HEALTHY: LazyLock<NodeCondition> = LazyLock::new(NodeCondition::default);
 
@@ -86,6 +86,12 @@ impl Conditions {
     /// Why no member of a region serves blobs. Completes a sentence that starts with the region's name.
     pub(crate) fn region_fault(&self, nodes: &[Node], region: &Region) -> Option<&'static str> {
         nodes_of(nodes, region).map(|node| self.of(node.id).read_fault).min().unwrap_or(Some("has no node"))
+    }
+
+    /// Why the member's node stores no blobs. Completes a sentence that starts with the member's name.
+    pub(crate) fn write_fault(&self, nodes: &[Node], member: MemberId) -> Option<&'static str> {
+        let own = nodes.iter().filter(|node| node.member == member && !node.removed);
+        own.map(|node| self.of(node.id).write_fault).min().unwrap_or(Some("has no node"))
     }
 
     pub(crate) fn is_serving(&self, nodes: &[Node], member: MemberId) -> bool {

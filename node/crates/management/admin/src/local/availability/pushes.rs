@@ -10,12 +10,12 @@ use policy::QuotaLimits;
 use state::rows::{FailureDomains, Member, MemberState, Placement, Policy, Quota, QuotaRow, Region};
 use state::view::{Error, View};
 
-use super::conditions::{Conditions, DOWN};
+use super::conditions::Conditions;
 
 /// No image fits into less, because its manifest counts too.
 const IMAGE_BYTES_MIN: u64 = 512;
 
-const NO_NODE: &str = "has no node";
+const NOT_READY: &str = "is not ready yet";
 
 /// By prefix: the cause and the repair.
 pub(super) fn blocked_prefixes(view: &View, conditions: &Conditions) -> Result<BTreeMap<String, String>, Error> {
@@ -113,9 +113,8 @@ impl Capacity {
     fn read(view: &View, conditions: &Conditions) -> Result<Capacity, Error> {
         let nodes = view.nodes()?;
         let with_fault = |member: &Member| {
-            let own = nodes.iter().filter(|node| node.member == member.id && !node.removed);
-            let fault = own.map(|node| conditions.of(node.id).write_fault).min().unwrap_or(Some(NO_NODE));
-            let phase = if member.decommission.is_some() { "is leaving" } else { "is not ready yet" };
+            let fault = conditions.write_fault(&nodes, member.id);
+            let phase = if member.decommission.is_some() { "is leaving" } else { NOT_READY };
             let is_ready = member.state == MemberState::Ready && member.decommission.is_none();
             (member.clone(), fault.or((!is_ready).then_some(phase)))
         };
@@ -158,11 +157,17 @@ impl Capacity {
         is_resident: bool,
         allows_stand_ins: bool,
     ) -> Option<String> {
-        let down = self.members.iter().filter(|(_, fault)| allows_stand_ins && matches!(fault, Some(DOWN | NO_NODE)));
-        let requirement = self.domains.for_blobs(durability, placement, None);
-        let requirement = self.domains.with_stand_ins(requirement, &|id| down.clone().any(|(down, _)| down.id == id));
+        let is_unable = |id| self.members.iter().any(|(member, fault)| member.id == id && fault.is_some());
+        let requirement = if allows_stand_ins {
+            self.domains.with_stand_ins(durability, placement, None, &is_unable)
+        } else {
+            self.domains.for_blobs(durability, placement, None)
+        };
         let need = requirement.need();
-        let working = self.members.iter().filter(|(_, fault)| fault.is_none());
+        // A member takes new blobs during its backfill. The requirement decides whether they count.
+        let working = self.members.iter().filter(|(member, fault)| {
+            fault.is_none() || *fault == Some(NOT_READY) && member.state == MemberState::Backfilling
+        });
         let have = requirement.count(working.map(|(member, _)| member.id));
         if have >= need {
             return is_resident.then(|| self.missing_route(durability, placement))?;
@@ -202,6 +207,21 @@ mod tests {
 
     use super::*;
     use crate::replica_scan::tests::fixture_with_blobs;
+
+    #[test]
+    fn stand_in_covers_any_fault_of_a_region() {
+        let mut fixture = fixture_with_blobs(0);
+        fixture.join("virginia", "virginia");
+        fixture.join("oslo", "oslo");
+        let mut capacity = Capacity::read(&fixture.view().unwrap(), &Conditions::default()).unwrap();
+        capacity.domains.0.values_mut().for_each(|member| member.is_ready = true);
+        for (member, fault) in &mut capacity.members {
+            *fault = (member.id == MemberId(2)).then_some("cannot write to its bucket");
+        }
+        let placement = Placement::Regions([RegionId(1), RegionId(2)].into());
+        assert_eq!(capacity.shortage("eu", Durability::Majority, &placement, false, true), None);
+        assert!(capacity.shortage("eu", Durability::All, &placement, false, false).is_some());
+    }
 
     #[test]
     fn single_region_takes_pushes_while_two_of_three_members_work() {

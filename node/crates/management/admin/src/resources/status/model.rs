@@ -17,6 +17,9 @@ pub struct Status {
     pub summary: String,
     /// Whether this node serves pulls, in one sentence.
     pub pulls: &'static str,
+    /// Where pushes and pulls work, in one sentence, for the console. It assumes a quorum.
+    #[serde(skip)]
+    pub service: String,
     /// The node can change metadata. A push needs more: see `pushes_ok`.
     pub writes_ok: bool,
     #[serde(flatten)]
@@ -80,7 +83,7 @@ pub struct Region {
     pub in_rotation: Option<bool>,
     /// Background replication to every member is paused.
     pub paused: bool,
-    /// The region votes, and stores blobs only while another is down.
+    /// The region votes, and stores blobs only as a stand-in.
     pub witness: bool,
     pub is_leader: bool,
     /// The region or one of its members has a problem, other than that it is still joining.
