@@ -12,7 +12,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Parser};
 
 use crate::client::connect::accept_insecure;
-use crate::client::{Endpoints, dry_run, registry, required_role};
+use crate::client::{Endpoints, dry_run, omitted, registry, required_role};
 use crate::commands::{CliCommand, GROUPS, setup};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
@@ -84,6 +84,7 @@ fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Res
     let matches = command.try_get_matches_from_mut(words)?;
     reject_unsupported(&mut command, &matches)?;
     dry_run::configure(&matches);
+    omitted::configure(&command, &matches)?;
     required_role::configure(&matches);
     Arguments::from_arg_matches(&matches)
 }
@@ -94,7 +95,8 @@ pub(crate) fn definition(saved_endpoints: &'static str) -> Command {
     // Only a command that uses an option reads its environment variable and its default.
     let globals: Vec<Arg> =
         shared.get_arguments().map(|arg| arg.clone().global(true).env(None).default_value(None)).collect();
-    let root = Arguments::command().mut_subcommands(|command| apply_globals(command, &globals, saved_endpoints));
+    let root = omitted::add_flags(Arguments::command())
+        .mut_subcommands(|command| apply_globals(command, &globals, saved_endpoints));
     let template = help_template(&root);
     add_short_options(dry_run::add_flags(root)).args(globals).help_template(template)
 }

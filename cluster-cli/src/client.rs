@@ -5,6 +5,7 @@ pub(crate) mod dry_run;
 pub(crate) mod fan_out;
 pub(crate) mod membership;
 pub(crate) mod older_node;
+pub(crate) mod omitted;
 mod placement;
 mod plaintext;
 pub(crate) mod registry;
@@ -141,7 +142,6 @@ impl Endpoints {
                             match client.change() {
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
                                 Some(change) if self.verbose => {
-                                    // Some commands replace all settings, also those that they were not given.
                                     change.replaced.iter().for_each(|line| errln!("changed {}", escape(line)));
                                     warn(change.warnings.iter().map(|warning| &warning.text))
                                 }

@@ -262,7 +262,7 @@ impl Admin {
     pub async fn grant(&mut self, prefix: &str, grantee: &str, is_granted: bool) -> Result<u64, String> {
         let actions = Some(Actions { pull: is_granted, push: is_granted, delete: is_granted, ..Actions::default() });
         let (prefix, grantee) = (prefix.to_owned(), grantee.to_owned());
-        let request = SetGrantRequest { prefix, grantee, actions, tags: Vec::new() };
+        let request = SetGrantRequest { prefix, grantee, actions, ..Default::default() };
         Ok(self.client.set_grant(request).await.map_err(|status| format_status(&status))?.revision)
     }
 
@@ -412,7 +412,7 @@ impl Admin {
         let actions = Some(proto::admin::Actions { push: true, ..Default::default() });
         let calls = futures_util::stream::iter(grants).map(|(prefix, tags)| {
             let (client, grantee) = (self.client.clone(), grantee.to_owned());
-            let request = proto::admin::SetGrantRequest { prefix, grantee, actions, tags };
+            let request = proto::admin::SetGrantRequest { prefix, grantee, actions, tags, keep: Vec::new() };
             async move { client.set_grant(request).await.map(drop).map_err(|status| format_status(&status)) }
         });
         calls.buffer_unordered(16).try_collect().await

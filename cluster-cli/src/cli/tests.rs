@@ -21,6 +21,23 @@ fn parse(line: &str) -> Result<String, String> {
     parse_with("", line)
 }
 
+fn omitted_settings(line: &str) -> Result<Vec<String>, clap::Error> {
+    let command = without_environment(definition(""));
+    omitted::find(&command, &command.clone().try_get_matches_from(format!("cluster-cli {line}").split(' '))?)
+}
+
+#[test]
+fn settings_are_kept_unless_they_are_given_or_cleared() {
+    let line = "limit set ci --requests 5/s --clear burst,observe";
+    assert_eq!(omitted_settings(line).unwrap(), ["manifest-pushes", "bandwidth"]);
+    assert_eq!(omitted_settings("limit set ci --unlimited").unwrap(), [""; 0]);
+    let kept = omitted_settings("webhook create ci --replace --preset acr").unwrap();
+    assert!(kept.contains(&"timeout".to_owned()) && !kept.contains(&"kind".to_owned()), "{kept:?}");
+    for line in ["limit set ci --observe --clear observe", "upstream create hub --clear size", "gate set a --clear b"] {
+        assert!(omitted_settings(line).is_err(), "{line}");
+    }
+}
+
 #[test]
 fn clap_definition_is_valid() {
     definition("").debug_assert();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::dns::name::served_names;
 use super::dns::rpc::dns_status;
+use crate::client::omitted;
 use crate::output::prompt::confirm_on_terminal;
 use clap::{Args, Subcommand};
 use itertools::Itertools as _;
@@ -113,7 +114,7 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
     };
     let is_order = !matches!(source, Some(Source::Given(_)));
     let SetCertResponse { revision, warnings } =
-        common.endpoints.call(WRITE, &SetCertRequest { source }, Client::set_cert).await?;
+        common.endpoints.call(WRITE, &SetCertRequest { source, keep: omitted::settings() }, Client::set_cert).await?;
     warn(&warnings);
     if is_order {
         errln!("ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)");

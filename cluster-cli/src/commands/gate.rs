@@ -3,12 +3,12 @@
 mod check;
 mod overrides;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
 use domain::Severity;
 use policy::describe_prefix;
-use policy::gates::normalize_gate;
 use proto::admin::{GatePreview, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest};
 
+use crate::client::omitted;
 use crate::commands::listing::{self, ListOptions};
 use crate::output::{Cell, Style, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
@@ -18,12 +18,14 @@ Examples:
   cluster-cli gate set team --tags 'prod-*' --signed-by release --dry-run
   cluster-cli gate set team --tags 'prod-*' --signed-by release --deny critical --fixable
   cluster-cli gate set team --tags 'prod-*' --signed-by release --pulls --observe
+  cluster-cli gate set team --clear observe
 
-This replaces all earlier settings of the prefix. Every gate whose prefix covers a repository applies.";
+A gate needs --signed-by or --deny. Settings that you omit keep their values, and a list replaces the earlier list.
+Every gate whose prefix covers a repository applies.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GateCommand {
-    /// Create or replace the gate of a prefix
+    /// Create or change the gate of a prefix
     #[command(after_help = SET_HELP)]
     Set(GateSet),
     /// List the gates
@@ -57,7 +59,6 @@ pub(crate) struct GateTarget {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(group(ArgGroup::new("requirement").required(true).multiple(true).args(["signed_by", "deny"])))]
 pub(crate) struct GateSet {
     /// Tags that can only move to an image that passes. !GLOB excludes. Repeatable. Default: all, or none with --pulls
     #[arg(long, value_name = "GLOB", value_delimiter = ',')]
@@ -69,13 +70,13 @@ pub(crate) struct GateSet {
     #[arg(long, value_name = "SEVERITY", value_parser = Severity::parse)]
     deny: Option<Severity>,
     /// Deny only the findings that have a fix
-    #[arg(long, requires = "deny")]
+    #[arg(long)]
     fixable: bool,
     /// Accept Helm charts and other artifacts that are not container images. Images still need a complete scan
-    #[arg(long, requires = "deny")]
+    #[arg(long)]
     allow_artifacts: bool,
     /// Accept an image that cannot be fully scanned, and a stale database
-    #[arg(long, requires = "deny")]
+    #[arg(long)]
     allow_unscanned: bool,
     /// Also refuse pulls of every image under the prefix that does not pass, whatever its tags
     #[arg(long)]
@@ -115,28 +116,20 @@ pub(crate) async fn run(command: GateCommand) -> Result<(), Failure> {
 async fn set(options: GateSet) -> Result<(), Failure> {
     let GateSet { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe, target } = options;
     let deny = deny.map(|severity| severity.to_string()).unwrap_or_default();
-    let settings = normalize_gate(GateSettings {
-        tags,
-        signed_by,
-        deny,
-        fixable,
-        allow_unscanned,
-        allow_artifacts,
-        pulls,
-        observe,
-    });
-    change(target, Some(settings.map_err(|reason| Failure::usage(reason, ""))?)).await
+    let settings = GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe };
+    change(target, Some(settings)).await
 }
 
 /// `None` removes the gate.
 async fn change(target: GateTarget, settings: Option<GateSettings>) -> Result<(), Failure> {
     let GateTarget { prefix, dry_run, team, common } = target;
     let subject = format!("gate for {}", describe_prefix(&prefix));
-    let request = SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run, team };
+    let request =
+        SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run, team, keep: omitted::settings() };
     let response = common.endpoints.call(WRITE, &request, Client::set_gate).await?;
     warn(&response.warnings);
     let revision = units::thousands(response.revision);
-    common.output.print(&response, |colour| match &request.settings {
+    common.output.print(&response, |colour| match response.settings.as_ref().or(request.settings.as_ref()) {
         _ if dry_run => {
             let preview = response.preview.as_ref().map(|preview| render_preview(preview, colour));
             format!("{}dry run: nothing was changed\n", preview.unwrap_or_default())

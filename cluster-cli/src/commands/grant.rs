@@ -4,6 +4,7 @@ use clap::Args;
 use domain::Network;
 use proto::admin::SetGrantRequest;
 
+use crate::client::omitted;
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
 use crate::commands::access::rpc::access_for;
 use crate::commands::listing;
@@ -35,7 +36,7 @@ pub(crate) struct GrantSet {
     /// Repository prefix (complete path components), or / for all repositories
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
-    /// Only allow updating and deleting tags that match this glob (repeatable). Default: all tags
+    /// Only allow updating and deleting tags that match this glob (repeatable). At first: all tags
     #[arg(long = "tags", value_name = "GLOB")]
     tags: Vec<String>,
     /// With the grantee *, allow only the clients in this network to pull (repeatable)
@@ -118,7 +119,13 @@ pub(crate) async fn set_grant(
     tags: Vec<String>,
 ) -> Result<u64, Failure> {
     let actions = Some(permissions);
-    let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
+    let request = SetGrantRequest {
+        prefix: prefix.to_owned(),
+        grantee: grantee.to_owned(),
+        actions,
+        tags,
+        keep: omitted::settings(),
+    };
     let response = endpoints.call(WRITE, &request, Client::set_grant).await?;
     warn(&response.warnings);
     Ok(response.revision)

@@ -4,8 +4,9 @@ use clap::{Args, Subcommand};
 use domain::rate_limit::{Rate, RateLimit, parse_bandwidth, parse_burst, parse_subject};
 use itertools::Itertools as _;
 use policy::rate_limits::{from_message, request};
-use proto::admin::ListRateLimitsRequest;
+use proto::admin::{ListRateLimitsRequest, SetRateLimitRequest};
 
+use crate::client::omitted;
 use crate::output::{Cell, table, units, warn};
 use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
@@ -14,6 +15,7 @@ Examples:
   cluster-cli limit set @ci --requests 50/s --burst 500 --bandwidth 200MB/s
   cluster-cli limit set anonymous --requests 100/min --observe
   cluster-cli limit set '*' --requests 20/s --manifest-pushes 100/min
+  cluster-cli limit set anonymous --clear observe
   cluster-cli limit set deployer --unlimited
 
 An account gets its own rule, or else that of its most generous group, or else the default. What that rule leaves out
@@ -30,7 +32,7 @@ pub(crate) enum LimitCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Create or replace a rate limit. Excess requests wait for up to 10 s, and are then refused
+    /// Create or change a rate limit. Excess requests wait for up to 10 s, and are then refused
     #[command(after_help = SET_HELP)]
     Set(LimitSet),
     /// Remove a rate limit
@@ -81,7 +83,7 @@ pub(crate) async fn run(command: LimitCommand) -> Result<(), Failure> {
 async fn set(options: LimitSet) -> Result<(), Failure> {
     let LimitSet { subject, requests, burst, manifest_pushes, bandwidth, observe, unlimited, common } = options;
     let limit = RateLimit { requests, burst, manifest_pushes, bandwidth, is_observed: observe };
-    if limit.is_unlimited() && !unlimited {
+    if limit.is_unlimited() && !unlimited && omitted::settings().is_empty() {
         let hint = "pass --requests, --manifest-pushes or --bandwidth, or --unlimited for an exemption";
         return Err(Failure::usage("the rule has no rate or bandwidth", hint));
     }
@@ -90,7 +92,9 @@ async fn set(options: LimitSet) -> Result<(), Failure> {
 
 /// `None` removes the rule.
 async fn change(subject: &str, limit: Option<RateLimit>, common: CommonArgs) -> Result<(), Failure> {
-    let response = common.endpoints.call(WRITE, &request(subject, limit), Client::set_rate_limit).await?;
+    let request = SetRateLimitRequest { keep: omitted::settings(), ..request(subject, limit) };
+    let response = common.endpoints.call(WRITE, &request, Client::set_rate_limit).await?;
+    let limit = response.limit.as_ref().map(from_message).or(limit);
     warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |_| match &limit {

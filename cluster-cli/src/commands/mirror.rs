@@ -9,6 +9,7 @@ use proto::admin::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, Mirror
 use super::remote::connection::Connection;
 use super::remote::follow::{self, Job};
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, render_facts, render_problems, state_cell, time};
+use crate::client::omitted;
 use crate::output::units::{bytes, count, thousands};
 use crate::output::{Cell, shell_word, table, warn};
 use crate::value_parsers::{region_name, repository};
@@ -70,7 +71,7 @@ pub(crate) struct MirrorPush {
     /// Repository prefix, or / for all repositories
     #[arg(value_parser = prefix)]
     prefix: String,
-    /// URL of the target registry. A path in it replaces PREFIX. With --replace, omit it to keep the connection
+    /// URL of the target registry. A path in it replaces PREFIX. With --replace, omit it to keep the target
     #[arg(required_unless_present = "replace")]
     url: Option<String>,
     /// Mirror name. Default: the prefix with hyphens for slashes, or `all`
@@ -85,7 +86,7 @@ pub(crate) struct MirrorPush {
     /// Push from this region. Default: the cluster chooses
     #[arg(long, value_name = "REGION", value_parser = region_name)]
     via: Option<RegionName>,
-    /// Replace the settings of an existing mirror
+    /// Change an existing mirror. Omitted settings are kept, but a new URL drops the connection options
     #[arg(long)]
     replace: bool,
     /// Wait until the target is up to date
@@ -150,7 +151,8 @@ async fn push(options: MirrorPush) -> Result<(), Failure> {
     let MirrorPush { prefix, url, name, deletes, strip_prefix, via, replace, wait, common, connection } = options;
     let name = name.unwrap_or_else(|| default_name(&prefix));
     let settings = Some(MirrorSettings { prefix, deletes, strip_prefix, via: or_empty(via) });
-    let request = AddMirrorRequest { name: name.clone(), connection: connection.resolve(url)?, settings, replace };
+    let connection = connection.resolve(url)?;
+    let request = AddMirrorRequest { name: name.clone(), connection, settings, replace, keep: omitted::settings() };
     let change = common.endpoints.call(CONNECT, &request, Client::add_mirror).await?;
     if wait {
         warn(&change.warnings);

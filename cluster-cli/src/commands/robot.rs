@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use credentials::{Federation, new_robot_secret};
 use domain::role::team_name;
+use policy::omitted::contains;
 use proto::admin::{Groups, Principal, SetPrincipalRequest};
 use serde_json::json;
 
-use crate::client::dry_run;
+use crate::client::{dry_run, omitted};
 use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::output::{errln, outln, print_json, units};
@@ -18,6 +19,8 @@ use crate::value_parsers::{claim, duration_ms};
 use crate::{CommonArgs, Failure};
 
 pub(crate) const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
+/// The lifetime with which the admin API makes an account never expire.
+pub(crate) const NEVER_MS: u64 = u64::MAX;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RobotCommand {
@@ -58,20 +61,20 @@ pub(crate) struct RobotSecret {
     /// Robot name (letters, digits and . _ - @). A robot named USER+NAME belongs to USER and never has more permissions
     /// than that user. One named NAMESPACE/NAME belongs to that namespace
     name: String,
-    /// Time until the robot expires. Default: 365d
+    /// Time until the robot expires. Default: 365d, or in a renewal its last lifetime
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     ttl: Option<u64>,
     /// Add the robot to this group (repeatable)
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// Authenticate with ID tokens from the identity provider at this issuer URL instead of a secret
-    #[arg(long, value_name = "URL", requires = "claims")]
+    #[arg(long, value_name = "URL")]
     issuer: Option<String>,
     /// Claim that the OIDC token must match exactly (repeatable)
-    #[arg(long = "claim", value_name = "NAME=VALUE", requires = "issuer", value_parser = claim)]
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
     claims: Vec<(String, String)>,
     /// Required audience of the OIDC token. Default: this cluster
-    #[arg(long, value_name = "AUDIENCE", requires = "issuer")]
+    #[arg(long, value_name = "AUDIENCE")]
     audience: Option<String>,
     #[command(flatten)]
     common: CommonArgs,
@@ -87,7 +90,7 @@ pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
     }
 }
 
-/// Warns when renewing without `--ttl` extends a robot's lifetime, because the robot may be meant to be short-lived.
+/// For a robot whose lifetime an earlier release did not record. It may be meant to be short-lived.
 fn warn_if_ttl_extended(Principal { name, left_ms, .. }: &Principal) {
     const TOLERANCE_MS: u64 = 86_400_000;
     if let Some(left_ms) = left_ms.filter(|left_ms| *left_ms < DEFAULT_ROBOT_TTL_MS - TOLERANCE_MS) {
@@ -107,28 +110,50 @@ fn suggest_grant(robot: &str) {
     errln!("next: cluster-cli grant {robot} push {prefix}");
 }
 
+/// The CI identity that the options describe. A new issuer keeps neither the claims nor the audience.
+fn federation(
+    options: &RobotSecret,
+    stored: Option<Federation>,
+    omitted: &[String],
+) -> Result<Option<Federation>, Failure> {
+    let stored = stored.filter(|it| contains(omitted, "issuer") || options.issuer.as_ref() == Some(&it.issuer));
+    let Some(issuer) = options.issuer.as_ref().or(stored.as_ref().map(|it| &it.issuer)).cloned() else {
+        if options.claims.is_empty() && options.audience.is_none() {
+            return Ok(None);
+        }
+        return Err(Failure::usage("--claim and --audience need an identity provider", "add --issuer URL"));
+    };
+    let mut claims = BTreeMap::from_iter(options.claims.iter().cloned());
+    if claims.len() < options.claims.len() {
+        let hint = "a token must match every claim; create a separate robot for each value";
+        return Err(Failure::usage("the same claim is specified twice", hint));
+    }
+    let kept_audience = stored.as_ref().filter(|_| contains(omitted, "audience")).map(|it| it.audience.clone());
+    if claims.is_empty() {
+        let missing = || Failure::usage("--issuer needs at least one claim", "add --claim NAME=VALUE");
+        claims = stored.ok_or_else(missing)?.claims;
+    }
+    Ok(Some(Federation { issuer, audience: options.audience.clone().or(kept_audience).unwrap_or_default(), claims }))
+}
+
 async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u64) -> Result<(), Failure> {
-    let RobotSecret { name, ttl, groups, issuer, claims, audience, common: CommonArgs { endpoints, output } } = options;
-    let groups = ((is_new && !endpoints.is_registry()) || !groups.is_empty()).then_some(Groups { names: groups });
+    let RobotSecret { name, ttl, groups, common: CommonArgs { endpoints, output }, .. } = options.clone();
+    let omitted = omitted::settings();
+    let sets_groups =
+        if is_new { !endpoints.is_registry() || !groups.is_empty() } else { !contains(&omitted, "group") };
+    let groups = sets_groups.then_some(Groups { names: groups });
     let stored = if is_new { None } else { find_account(&endpoints, &name).await? };
-    if let Some(robot) = stored.as_ref().filter(|_| ttl.is_none() && !dry_run::is_requested()) {
+    let keeps_ttl = stored.as_ref().filter(|_| contains(&omitted, "ttl"));
+    let kept_ttl = keeps_ttl.and_then(|robot| if robot.left_ms.is_some() { robot.lifetime_ms } else { Some(NEVER_MS) });
+    if let Some(robot) = keeps_ttl.filter(|_| kept_ttl.is_none() && !dry_run::is_requested()) {
         warn_if_ttl_extended(robot);
     }
     let previous_left_ms = stored.as_ref().and_then(|robot| robot.left_ms).unwrap_or(u64::MAX).min(overlap_ms);
-    let ttl = ttl.unwrap_or(DEFAULT_ROBOT_TTL_MS);
+    let ttl = ttl.or(kept_ttl).unwrap_or(DEFAULT_ROBOT_TTL_MS);
     let request =
         SetPrincipalRequest { name: name.clone(), is_new, kept: String::new(), groups, ttl_ms: Some(ttl), overlap_ms };
-    let federation = if let Some(issuer) = issuer {
-        let count = claims.len();
-        let claims: BTreeMap<String, String> = claims.into_iter().collect();
-        if claims.len() < count {
-            let hint = "a token must match every claim; create a separate robot for each value";
-            return Err(Failure::usage("the same claim is specified twice", hint));
-        }
-        Some(Federation { issuer, audience: audience.unwrap_or_default(), claims })
-    } else {
-        stored.and_then(stored_federation)
-    };
+    let ttl = Some(ttl).filter(|ttl| *ttl != NEVER_MS);
+    let federation = federation(&options, stored.and_then(stored_federation), &omitted)?;
     if let Some(login) = federation {
         let service =
             set_principal(&endpoints, &SetPrincipalRequest { kept: login.encode(), ..request }).await?.service;
@@ -137,7 +162,8 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
         if output.json {
             return print_json(&json!({ "name": name, "issuer": issuer, "audience": audience, "ttl_ms": ttl }));
         }
-        outln!("{name} can log in with OIDC tokens from {issuer} for {}", units::duration_ms(ttl));
+        let period = ttl.map(|ttl| format!(" for {}", units::duration_ms(ttl))).unwrap_or_default();
+        outln!("{name} can log in with OIDC tokens from {issuer}{period}");
         outln!("the required token audience is {audience}");
         if is_new {
             suggest_grant(&name);
@@ -150,7 +176,9 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
         return print_json(&json!({ "name": name, "secret": secret, "ttl_ms": ttl }));
     }
     outln!("{secret}");
-    errln!("this secret for {name} expires in {}; save it now, because it is not shown again", units::duration_ms(ttl));
+    let expiry =
+        ttl.map_or_else(|| "never expires".to_owned(), |ttl| format!("expires in {}", units::duration_ms(ttl)));
+    errln!("this secret for {name} {expiry}; save it now, because it is not shown again");
     if previous_left_ms > 0 {
         errln!("the previous secret expires in {}", units::duration_ms(previous_left_ms));
     }

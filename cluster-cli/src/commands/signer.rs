@@ -8,6 +8,7 @@ use itertools::Itertools as _;
 use policy::gates::{normalize_trust, refuse_private_key};
 use proto::admin::{ListSignersRequest, ListSignersResponse, PreviewChangeResponse, SetSignerRequest, SignerTrust};
 
+use crate::client::omitted;
 use crate::commands::listing::{self, ListOptions, QUERY};
 use crate::commands::policies::preview::Review;
 use crate::options::read_text;
@@ -42,16 +43,16 @@ pub(crate) enum SignerCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(group(ArgGroup::new("trust").required(true).args(["key", "issuer"])))]
+#[command(group(ArgGroup::new("trust").required(true).multiple(true).args(["key", "issuer", "replace"])))]
 pub(crate) struct SignerAdd {
     /// The name by which gates refer to it
     name: String,
     /// Public key in PEM format, such as cosign.pub
     #[arg(long = "key-file", value_name = "FILE", allow_hyphen_values = true)]
-    #[arg(conflicts_with_all = ["identity", "trusted_root"])]
+    #[arg(conflicts_with_all = ["issuer", "identity", "trusted_root"])]
     key: Option<PathBuf>,
     /// Exact issuer URL that the signing certificate names
-    #[arg(long, value_name = "URL", requires = "identity")]
+    #[arg(long, value_name = "URL")]
     issuer: Option<String>,
     /// URL or email address in that certificate. * matches any text, but not the host, organization or domain
     #[arg(long, value_name = "GLOB")]
@@ -59,7 +60,7 @@ pub(crate) struct SignerAdd {
     /// Sigstore trusted root, as JSON. Default: the built-in root of the public Sigstore instance
     #[arg(long, value_name = "FILE")]
     trusted_root: Option<PathBuf>,
-    /// Change an existing signer. Images must then verify with the new key or identity
+    /// Change an existing signer, and keep the omitted settings. Images must then verify with the new key or identity
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -101,8 +102,13 @@ async fn add(options: SignerAdd) -> Result<(), Failure> {
         identity: identity.unwrap_or_default(),
         trusted_root: read(trusted_root.as_deref())?,
     };
-    let trust = Some(normalize_trust(&trust).map_err(invalid)?);
-    change(SetSignerRequest { name, trust, replace, ..SetSignerRequest::default() }, review, common).await
+    for text in [&trust.key, &trust.issuer, &trust.identity, &trust.trusted_root] {
+        refuse_private_key(text).map_err(invalid)?;
+    }
+    // The node completes and checks a change of some settings.
+    let trust = Some(if replace && key.is_none() { trust } else { normalize_trust(&trust).map_err(invalid)? });
+    let keep = omitted::settings();
+    change(SetSignerRequest { name, trust, replace, keep, ..SetSignerRequest::default() }, review, common).await
 }
 
 /// First says what the change does to gates, and asks on a terminal if it affects any.
@@ -120,7 +126,9 @@ async fn change(request: SetSignerRequest, review: Review, common: CommonArgs) -
     let revision = units::thousands(response.revision);
     output.print(&response, |_| match &request.trust {
         Some(trust) => {
-            let description = describe(&response.fingerprint, &trust.issuer, &trust.identity);
+            let issuer = if trust.issuer.is_empty() { &response.issuer } else { &trust.issuer };
+            let identity = if trust.identity.is_empty() { &response.identity } else { &trust.identity };
+            let description = describe(&response.fingerprint, issuer, identity);
             format!("signer {name} as of revision {revision}: {description}\n")
         }
         None => format!("signer {name} removed at revision {revision}\n"),

@@ -8,8 +8,9 @@ use proto::admin::{
     AddSsoIssuerRequest, ChangeSsoRequest, LinkSsoUserRequest, ListSsoIssuersRequest, SsoClaim, SsoGroupMapping,
     SsoIssuer,
 };
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
+use crate::client::omitted;
 use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{errln, outln, table, units};
 use crate::value_parsers::{claim, duration_ms};
@@ -62,11 +63,11 @@ pub(crate) struct SsoAdd {
     /// Short name for the identity provider, such as corp
     name: String,
     /// Issuer URL, exactly as in its ID tokens
-    #[arg(long, value_name = "URL")]
-    issuer: String,
+    #[arg(long, value_name = "URL", required_unless_present = "replace")]
+    issuer: Option<String>,
     /// Client id registered at the identity provider
-    #[arg(long, value_name = "ID")]
-    client_id: String,
+    #[arg(long, value_name = "ID", required_unless_present = "replace")]
+    client_id: Option<String>,
     /// File with the client secret. Omit for a public client
     #[arg(long, value_name = "FILE")]
     client_secret_file: Option<PathBuf>,
@@ -74,7 +75,8 @@ pub(crate) struct SsoAdd {
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// Who may log in. Repeatable: a user needs one value of each claim
-    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim, required_unless_present = "allow_anyone")]
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim)]
+    #[arg(required_unless_present_any = ["allow_anyone", "replace"])]
     require_claim: Vec<(String, String)>,
     /// Let anyone with an account at the identity provider log in
     #[arg(long, conflicts_with = "require_claim")]
@@ -103,7 +105,8 @@ pub(crate) struct SsoAdd {
     /// How long a user's robots work after the user's last login
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, default_value = "30d")]
     robot_grace: u64,
-    /// Replace all settings of an existing identity provider
+    /// Change an existing identity provider. Omitted settings are kept, but a new --issuer drops the client secret, the
+    /// CA and --allow-anyone
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -140,11 +143,18 @@ pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
         }
     };
     let replaced = match &change {
-        Change::Add(request) if request.replace => replaced_settings(&endpoints, request).await?,
-        _ => Vec::new(),
+        Change::Add(request) if request.replace => request.issuer.as_ref().map(|issuer| issuer.name.clone()),
+        _ => None,
     };
+    let before = read_settings(&endpoints, replaced.as_deref()).await?;
     let response = endpoints.call(WRITE, &ChangeSsoRequest { change: Some(change) }, Client::change_sso).await?;
-    replaced.iter().for_each(|line| errln!("changed {line}"));
+    // The change has been made, so a failed read only costs this report.
+    let after = read_settings(&endpoints, replaced.as_deref()).await.unwrap_or_default();
+    for (key, new) in &after {
+        if let Some(old) = before.get(key).filter(|old| *old != new) {
+            errln!("changed {key}: {old} -> {new}");
+        }
+    }
     outln!("{result} at revision {}", units::thousands(response.revision));
     if !response.redirect_uris.is_empty() {
         outln!("register these redirect URIs at the identity provider, and one for any other name that browsers use:");
@@ -158,16 +168,13 @@ pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One line for each setting that loses its value, which includes those that the command omits.
-async fn replaced_settings(endpoints: &Endpoints, request: &AddSsoIssuerRequest) -> Result<Vec<String>, Failure> {
-    let new = request.issuer.clone().unwrap_or_default();
+/// Empty unless an identity provider has this name.
+async fn read_settings(endpoints: &Endpoints, name: Option<&str>) -> Result<Map<String, Value>, Failure> {
+    let Some(name) = name else { return Ok(Map::new()) };
     let all = endpoints.call(READ, &ListSsoIssuersRequest {}, Client::list_sso_issuers).await?.issuers;
-    let Some(old) = all.into_iter().find(|old| old.name == new.name) else { return Ok(Vec::new()) };
-    let old = json!(SsoIssuer { users: 0, recent_logins: Vec::new(), ..old });
-    let has_client_secret = !request.client_secret.is_empty();
-    let new = json!(SsoIssuer { has_client_secret, has_private_ca: !request.ca_pem.is_empty(), ..new });
-    let differing = old.as_object().into_iter().flatten().filter(|(key, value)| new[key] != **value);
-    Ok(differing.map(|(key, value)| format!("{key}: {value} -> {}", new[key])).collect())
+    let issuer = all.into_iter().find(|issuer| issuer.name == name);
+    let settings = json!(issuer.map(|issuer| SsoIssuer { users: 0, recent_logins: Vec::new(), ..issuer }));
+    Ok(settings.as_object().cloned().unwrap_or_default())
 }
 
 fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {
@@ -180,8 +187,8 @@ fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {
     let issuer = SsoIssuer {
         label: options.label.unwrap_or_else(|| options.name.clone()),
         name: options.name,
-        url: options.issuer,
-        client_id: options.client_id,
+        url: options.issuer.unwrap_or_default(),
+        client_id: options.client_id.unwrap_or_default(),
         username_claim: options.username_claim,
         groups_claim: options.groups_claim,
         group_mappings: options.map_group,
@@ -198,6 +205,7 @@ fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {
         ca_pem: options.ca_file.as_deref().map(read_ca).transpose()?.unwrap_or_default(),
         allow_anyone: options.allow_anyone,
         replace: options.replace,
+        keep: omitted::settings(),
     })
 }
 

@@ -14,7 +14,7 @@ use super::image::{Image, image};
 use super::policies::preview::Review;
 use super::remote::connection::Connection;
 use super::remote::{CONNECT, Named, not_found, or_empty, render_facts, state_cell, time};
-use crate::client::{BLOB_READ, CallOptions, dry_run};
+use crate::client::{BLOB_READ, CallOptions, dry_run, omitted};
 use crate::output::units::{self, count, thousands};
 use crate::output::{Cell, errln, table};
 use crate::value_parsers::{bytes, duration_ms, region_name, repository};
@@ -67,6 +67,7 @@ Examples:
 Examples:
   cluster-cli upstream create docker.io --prefix docker.io --size 500GB
   cluster-cli upstream create docker.io --replace --include 'library/*' --username ci --password-file token.txt
+  cluster-cli upstream create docker.io --replace --ttl 1h --clear size
   cluster-cli upstream create harbor --url https://harbor.example.com --prefix harbor --allow-network 10.8.0.0/16")]
 pub(crate) struct UpstreamAdd {
     /// Upstream name. Use the registry's host name, such as docker.io, so that containerd finds it
@@ -80,7 +81,7 @@ pub(crate) struct UpstreamAdd {
     /// Download only through this region. Default: the region that is asked first
     #[arg(long, value_name = "REGION", value_parser = region_name)]
     via: Option<RegionName>,
-    /// Only cache the upstream's repositories that match this glob (repeatable)
+    /// Only cache the upstream's repositories that match this glob (repeatable). Required with a login
     #[arg(long = "include", value_name = "GLOB")]
     allow: Vec<String>,
     /// Never cache the upstream's repositories that match this glob (repeatable)
@@ -110,7 +111,7 @@ pub(crate) struct UpstreamAdd {
     /// Stop background downloads when the upstream's rate limit has fewer requests left
     #[arg(long, value_name = "N")]
     reserve: Option<u64>,
-    /// Replace the settings of an existing upstream. Without --url and connection options, its connection is kept
+    /// Change an existing upstream. Omitted settings are kept, but a new --url drops the connection options
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -172,7 +173,7 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
         format!("upstream {name} is added; pull its images under {prefix}/")
     };
     let connection = options.connection.resolve(options.url)?;
-    let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace };
+    let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace, keep: omitted::settings() };
     let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
     if !review.approve(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await? {
         return Ok(());
@@ -193,9 +194,12 @@ async fn warm(image: Image, platforms: Vec<String>, common: CommonArgs) -> Resul
     drop(progress);
     let totals = [count(warmed.manifests, "manifest"), count(warmed.blobs, "blob"), units::bytes(warmed.bytes)];
     let contents = [&totals, warmed.platforms.as_slice()].concat().join(", ");
-    common
-        .output
-        .print(&warmed, |_| format!("{}@{} is cached: {}\n", warmed.repository, warmed.digest, escape(&contents)))
+    let mut text = format!("{}@{} is cached: {}\n", warmed.repository, warmed.digest, escape(&contents));
+    if warmed.absent_foreign_layers > 0 {
+        let layers = count(warmed.absent_foreign_layers, "foreign layer");
+        text += &format!("not cached: {layers} that the upstream lacks too; clients use the URLs in the manifest\n");
+    }
+    common.output.print(&warmed, |_| text)
 }
 
 async fn show(name: String, common: CommonArgs, render: fn(&[UpstreamStatus], bool) -> String) -> Result<(), Failure> {
@@ -245,6 +249,10 @@ fn render_each(upstreams: &[UpstreamStatus], colour: bool) -> String {
             ("Served but not kept", or_empty((activity.not_stored > 0).then(|| thousands(activity.not_stored)))),
             ("Downloaded", units::bytes(activity.downloaded_bytes)),
             ("Rate limit", or_empty(activity.rate_limit_remaining.map(|left| count(left, "pull") + " left"))),
+            (
+                "Login",
+                or_empty(activity.login_rejected.then_some("rejected; set it again with --replace --username NAME")),
+            ),
             ("Last success", time(activity.last_success_ms)),
             ("Last failure", time(activity.last_error_ms)),
             ("Last error", activity.last_error),

@@ -26,8 +26,8 @@ const PAUSE_MS_MAX: u64 = 150;
 const RENEWED_ONE_IN: u64 = 8;
 
 /// A robot's secret after `number` rotations.
-fn secret(number: u64) -> String {
-    format!("secret {number} of the harness")
+fn secret(robot: RobotId, number: u64) -> String {
+    format!("secret {number} of {}", robot.robot())
 }
 
 /// The robot in use, and the number of its newest secret.
@@ -66,7 +66,7 @@ async fn set_up(members: &[MemberEndpoints], connection: &Connection, step: Setu
             let done = match &step {
                 SetupStep::Open(prefix) => admin.grant(prefix, "*", true).await,
                 SetupStep::Login => admin.require_login().await,
-                SetupStep::Robot(name) => admin.set_robot(&name.robot(), &sha256(secret(0).as_bytes())).await,
+                SetupStep::Robot(name) => admin.set_robot(&name.robot(), &sha256(secret(*name, 0).as_bytes())).await,
             };
             if done.is_ok() {
                 return true;
@@ -112,7 +112,7 @@ pub(super) async fn run(
             let changed = async {
                 let mut admin = Admin::connect(&members[member_index].admin).await?;
                 if is_renewed {
-                    return admin.renew_robot(&name.robot(), &sha256(secret(newest).as_bytes())).await;
+                    return admin.renew_robot(&name.robot(), &sha256(secret(name, newest).as_bytes())).await;
                 }
                 admin.grant(&format!("rights-{}", name.0), &name.robot(), is_given).await
             };
@@ -159,7 +159,7 @@ async fn run_client(
     while !connections[0].is_stopped() {
         let Ok(Some((name, newest))) = current.wait_for(Option::is_some).await.map(|name| *name) else { break };
         let connection = &connections[usize::try_from(random.below(connections.len() as u64)).unwrap_or(0)];
-        let by_secret = |number| (number, basic(&format!("{}:{}", name.robot(), secret(number))));
+        let by_secret = |number| (number, basic(&format!("{}:{}", name.robot(), secret(name, number))));
         let (mut secret_number, mut login) = by_secret(newest);
         match (random.below(20), &cached_token) {
             (0 | 1, _) => cached_token = fetch_token(connection, name, &login).await.map(|token| (name, newest, token)),

@@ -39,9 +39,9 @@ impl Mapping {
             return Ok(name);
         }
         let (host, query) = (access::dialled_host(parts), Query::parse(parts.uri.query().unwrap_or_default()));
-        let to_local = |namespace: &Namespace| namespace.local_name_by_ns(&name, |local| names.is_cached(local));
         let mut local = None;
         if let Some(ns) = query.get("ns").filter(|ns| !ns.is_empty()) {
+            let to_local = |namespace: &Namespace| namespace.local_name_at(ns, &name);
             local = namespaces.by_ns(ns).map(to_local);
             if local.is_none()
                 && !names.is_local(ns, &host, &shared.limits.settings().local_names).map_err(ReadFault::from)?

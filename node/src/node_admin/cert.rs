@@ -2,6 +2,7 @@
 
 use admin::types::set_cert_request::Source;
 use admin::types::{AcmeServer, ProvidedCert, SetCertRequest, SetCertResponse, ShowCertResponse};
+use admin::types::{Keep as _, drop_if};
 use admin::{Error, Services};
 use consensus::{Origin, ReadConsistency};
 use state::rows;
@@ -50,7 +51,12 @@ pub(crate) async fn set(
             row = rows::Certificate { chain, directory: String::new(), is_due: false, ..row };
             secrets = Secrets { key, ..Secrets::default() };
         }
-        Some(Source::Acme(AcmeServer { directory, contact, authorities: ca_bundle, awaits_delegation })) => {
+        Some(Source::Acme(mut server)) => {
+            let AcmeClient { contact, authorities, .. } = secrets.authority.clone();
+            let mut names = request.keep;
+            drop_if(server.directory != before.directory, &mut names, &["ca-file"]);
+            server.keep(&AcmeServer { contact, authorities, ..AcmeServer::default() }, &names);
+            let AcmeServer { directory, contact, authorities: ca_bundle, awaits_delegation } = server;
             secrets.schedule.awaits_delegation = awaits_delegation;
             if !AcmeClient::is_directory_url(&directory) {
                 let hint = "correct the value of --acme";
@@ -74,8 +80,7 @@ pub(crate) async fn set(
         None => {}
     }
     let dropped = settings_before.into_iter().filter(|option| !acme_settings(&row, &secrets).contains(option));
-    let warnings =
-        dropped.map(|option| format!("the earlier {option} was not given again, and no longer applies")).collect();
+    let warnings = dropped.map(|option| format!("the earlier {option} no longer applies")).collect();
     let saved = cluster_cert::save(services, origin, row, &secrets).await;
     Ok(SetCertResponse { revision: saved?.0, warnings })
 }

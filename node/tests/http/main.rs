@@ -29,6 +29,7 @@ mod tag_moves;
 mod tenant_isolation;
 mod trash;
 mod uploads;
+mod upstream_answers;
 
 use std::time::Duration;
 

@@ -67,6 +67,9 @@ async fn stored_password_cannot_be_read_or_sent_elsewhere() {
     source.set_auth(Auth::basic("ci:hidden-secret"));
     for path in PATHS {
         let mut body = body(&source, path);
+        if path.starts_with("/upstreams") {
+            body["settings"]["allow"] = json!(["*"]);
+        }
         body["connection"]["username"] = "ci".into();
         body["connection"]["password"] = "hidden-secret".into();
         let shown = json!([api.create(path, body).await, api.get(path).await, api.get("/audit").await]);
@@ -87,7 +90,7 @@ async fn api_warns_about_a_no_break_space_in_the_password_of_another_registry() 
             "url": source.url(), "plain": true, "allow_networks": ["127.0.0.1"], "skip_check": true,
             "username": "ada", "password": password,
         });
-        let body = json!({ "connection": connection, "settings": { "prefix": name } });
+        let body = json!({ "connection": connection, "settings": { "prefix": name, "allow": ["*"] } });
         let change = fixture.operator.create(&format!("/upstreams/{name}"), body).await;
         assert_eq!(change["warnings"].to_string().contains("no-break space"), is_doubtful, "{change}");
     }
@@ -119,8 +122,11 @@ async fn permanent_failure_of_an_upstream_is_not_retryable() {
     for status in [401, 403, 410, 412, 451] {
         source.clear_faults();
         source.inject(Match::any().repository("app"), Fault::Status(status));
-        let cached = fixture.operator.send(get("hub/app/manifests/v1")).await;
-        assert!(cached.body == image.manifest.body && cached.is_marked_stale(), "{status}: {cached:?}");
+        // The other statuses refuse the manifest itself.
+        if [401, 410].contains(&status) {
+            let cached = fixture.operator.send(get("hub/app/manifests/v1")).await;
+            assert!(cached.body == image.manifest.body && cached.is_marked_stale(), "{status}: {cached:?}");
+        }
         for path in ["hub/app/manifests/uncached", blob.as_str()] {
             let response = fixture.operator.send(get(path)).await;
             assert!(response.status == 403 && response.header("retry-after").is_empty(), "{status}: {response:?}");

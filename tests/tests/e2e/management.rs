@@ -9,6 +9,7 @@ mod console_admin;
 mod front_ends;
 mod inventory;
 pub(crate) mod management_api;
+mod omitted_settings;
 pub(crate) mod overview;
 mod pasted_names;
 mod policy_previews;

@@ -233,3 +233,26 @@ fn manual_and_advice_use_the_listed_spellings() {
     }
     assert!(findings.is_empty(), "{findings:#?}");
 }
+
+#[test]
+fn every_option_of_a_changing_command_is_kept_and_can_be_cleared() {
+    // What is no stored setting, has no default, or is cleared under another name.
+    let others = "acme agree-terms allow-anyone chain-file claim clear client-id dry-run endpoint from htpasswd identity \
+                  issuer json key-file name network overlap password-file password-stdin preset replace \
+                  repositories-file skip-checks team unlimited url wait yes";
+    for (path, command) in commands() {
+        let options = Vec::from_iter(command.get_arguments().filter_map(Arg::get_long));
+        let clear = command.get_arguments().find(|arg| arg.get_long() == Some("clear"));
+        let Some(clear) = clear.filter(|arg| arg.get_action().takes_values()) else {
+            assert!(!path.ends_with(" create") || !options.contains(&"replace"), "`{path}` needs --clear");
+            continue;
+        };
+        let clearable = Vec::from_iter(clear.get_possible_values().iter().map(|value| value.get_name().to_owned()));
+        assert!(clearable.iter().all(|name| options.contains(&name.as_str())), "`{path}`: {clearable:?}");
+        for option in options {
+            let is_fixed =
+                others.split(' ').any(|other| other == option) || (path == "upstream create" && option == "prefix");
+            assert!(is_fixed || clearable.iter().any(|name| name == option), "`{path}` would reset --{option}");
+        }
+    }
+}

@@ -2,10 +2,9 @@
 
 pub(crate) mod args;
 
-use domain::event::{Format, Kind};
+use domain::event::Format;
 use domain::text::escape;
 use health::cluster::describe_member;
-use policy::webhooks::default_kinds;
 use proto::admin::change_webhook_request::Change;
 use proto::admin::{
     AddWebhook, ChangeWebhookRequest, RedeliverEvents, SetEventsRequest, ShowWebhooksRequest, Webhook, WebhookAttempt,
@@ -13,6 +12,7 @@ use proto::admin::{
 };
 
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
+use crate::client::omitted;
 use crate::commands::activity::events::{kind_names, settings_json};
 use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{self, Cell, Json, Style, out, outln, print_json, table, units};
@@ -64,18 +64,11 @@ pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Resolves the payload format and event kinds. Without explicit kinds, the format determines the defaults.
-fn resolve_format_and_kinds(options: &WebhookAdd) -> (Format, Vec<Kind>) {
+fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
     let format = options.preset.map_or(options.format, |preset| match preset {
         Preset::Gitlab => Format::DockerV1,
         Preset::Acr => Format::Acr,
     });
-    let has_kinds = !options.kinds.is_empty();
-    (format, if has_kinds { options.kinds.clone() } else { default_kinds(format, options.region.is_some()) })
-}
-
-fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
-    let (format, kinds) = resolve_format_and_kinds(&options);
     let mut headers = Vec::new();
     for header in options.headers {
         match header.strip_prefix('@') {
@@ -92,7 +85,7 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
     headers.iter().for_each(|header| warn_about_secret("a header", header.trim_ascii()));
     let settings = Some(WebhookSettings {
         format: format.name().to_owned(),
-        kinds: kind_names(&kinds),
+        kinds: kind_names(&options.kinds),
         prefix: options.prefix.unwrap_or_default(),
         tags: options.tags,
         region: options.region.map(|region| region.to_string()).unwrap_or_default(),
@@ -103,7 +96,15 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
     });
     let authorities = options.ca_file.as_deref().map(read_ca).transpose()?.unwrap_or_default();
     let url = options.url.unwrap_or_default();
-    Ok(Change::Add(AddWebhook { url, headers, authorities, settings, replace: options.replace, for_team: false }))
+    Ok(Change::Add(AddWebhook {
+        url,
+        headers,
+        authorities,
+        settings,
+        replace: options.replace,
+        for_team: false,
+        keep: omitted::settings(),
+    }))
 }
 
 async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Failure> {

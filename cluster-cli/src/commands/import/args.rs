@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use domain::site::parse_site_name;
 use domain::{RegionName, RepositoryName};
 use proto::admin::{ImportSettings, StartImportRequest};
 
+use crate::client::omitted;
 use crate::commands::policies::preview::Review;
 use crate::commands::remote::connection::Connection;
 use crate::commands::remote::{Named, or_empty};
@@ -106,6 +107,9 @@ Examples:
   cluster-cli import start restore --restore --from /backup/delta --base /backup/full --wait
 
 The import runs in the cluster, and continues if you interrupt this command.")]
+#[command(group(ArgGroup::new("with_gitlab").multiple(true).args(["gitlab_api", "replace"])))]
+#[command(group(ArgGroup::new("with_follow").multiple(true).args(["follow", "replace"])))]
+#[command(group(ArgGroup::new("with_prune").multiple(true).args(["prune", "replace"])))]
 pub(crate) struct ImportStart {
     /// Import name
     name: String,
@@ -146,7 +150,7 @@ pub(crate) struct ImportStart {
     #[arg(long, value_name = "URL")]
     gitlab_api: Option<String>,
     /// GitLab project or group to list. Default: all projects of the account
-    #[arg(long, value_name = "PATH", requires = "gitlab_api")]
+    #[arg(long, value_name = "PATH", requires = "with_gitlab")]
     gitlab_path: Option<String>,
     /// Repeat at this interval, as a scheduled import
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -155,7 +159,7 @@ pub(crate) struct ImportStart {
     #[arg(long)]
     follow: bool,
     /// Name under which the source lists this site. Default: the region, the import and the start of the cluster id
-    #[arg(long, value_name = "NAME", requires = "follow", value_parser = parse_site_name)]
+    #[arg(long, value_name = "NAME", requires = "with_follow", value_parser = parse_site_name)]
     site: Option<String>,
     /// Download limit, such as 2MB/s, 0 or none. Default: the node's `replication.bandwidth`
     #[arg(long, value_name = "RATE")]
@@ -167,7 +171,7 @@ pub(crate) struct ImportStart {
     #[arg(long)]
     prune: bool,
     /// Largest share of the imported tags that may be deleted within a day. Default: 25
-    #[arg(long, value_name = "PERCENT", requires = "prune", value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, value_name = "PERCENT", requires = "with_prune", value_parser = clap::value_parser!(u32).range(1..=100))]
     prune_max: Option<u32>,
     /// Also move tags that existed before the import started
     #[arg(long)]
@@ -184,7 +188,8 @@ pub(crate) struct ImportStart {
     /// Also create the accounts of this htpasswd file, like `user import`
     #[arg(long, value_name = "FILE")]
     pub(super) htpasswd: Option<PathBuf>,
-    /// Replace the settings of an existing import, and run another pass
+    /// Change an existing import, and run another pass. Omitted settings are kept. A new --from drops the connection
+    /// options, --base, --restore, --no-tags, --gitlab-api, --link-existing, --prune and --overwrite
     #[arg(long)]
     replace: bool,
     /// Show what would be copied, and change nothing
@@ -249,7 +254,13 @@ impl ImportStart {
             concurrency: self.concurrency.unwrap_or(0),
         };
         let connection = self.connection.resolve(self.from)?;
-        Ok(StartImportRequest { name: self.name, connection, settings: Some(settings), replace: self.replace })
+        Ok(StartImportRequest {
+            name: self.name,
+            connection,
+            settings: Some(settings),
+            replace: self.replace,
+            keep: omitted::settings(),
+        })
     }
 }
 

@@ -6,6 +6,7 @@ use domain::units::exact_duration;
 use policy::parse_period;
 use proto::admin::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseRequest};
 
+use crate::client::omitted;
 use crate::output::{Style, units, warn};
 use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
@@ -17,8 +18,7 @@ Examples:
   cluster-cli scan database set tools/trivy-db:2
   cluster-cli scan database set tools/trivy-db:2 --java tools/trivy-java-db:1 --max-age 30d
 
-The database is an artifact in this registry: push it, import it, or name it under a pull-through cache.
-This replaces all earlier settings.")]
+The database is an artifact in this registry: push it, import it, or name it under a pull-through cache.")]
     Set {
         /// Trivy's advisory database
         #[arg(value_name = "REPOSITORY:TAG")]
@@ -51,7 +51,7 @@ pub(super) async fn run(command: DatabaseCommand) -> Result<(), Failure> {
         DatabaseCommand::Set { artifact, java, max_age, common } => {
             let java = java.unwrap_or_default();
             let settings = Some(ScanDatabaseSettings { artifact, java, max_age_ms: max_age.unwrap_or(0) });
-            change(SetScanDatabaseRequest { settings, ..Default::default() }, common).await
+            change(SetScanDatabaseRequest { settings, keep: omitted::settings(), ..Default::default() }, common).await
         }
         DatabaseCommand::Accept { digest, common } => {
             change(SetScanDatabaseRequest { accept: digest.to_string(), ..Default::default() }, common).await

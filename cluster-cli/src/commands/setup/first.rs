@@ -156,7 +156,9 @@ impl Started {
         let lacks_certificate = fetch_cert(&endpoints).await?.chain.is_empty();
         let is_ordering = lacks_certificate && matches!(certificate, Source::Acme(_));
         if lacks_certificate {
-            endpoints.call(WRITE, &SetCertRequest { source: Some(certificate) }, Client::set_cert).await?;
+            endpoints
+                .call(WRITE, &SetCertRequest { source: Some(certificate), keep: Vec::new() }, Client::set_cert)
+                .await?;
         }
         let marker = machine.path.with_file_name(MARKER_FILE);
         let password = if marker.exists() && !is_open { Some(create_user(&endpoints).await?) } else { None };

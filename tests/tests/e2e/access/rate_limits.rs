@@ -129,7 +129,7 @@ async fn only_their_own_limit_refuses_manifest_pushes() {
     cli.run(&format!("limit set * {ONE_REQUEST}")).await;
     assert!(limiting_subject(&registry).await.is_some());
     push_tag(&cluster).await;
-    cli.run("limit set * --manifest-pushes 1/h").await;
+    cli.run("limit set * --manifest-pushes 1/h --clear requests").await;
     push_tag(&cluster).await;
     let refused = registry.put_manifest("app", "v2", &Manifest::padded_index(2, 100)).await;
     assert!(matches!(&refused, Err(RegistryError::Unavailable(text)) if text.contains("1/h manifest")), "{refused:?}");

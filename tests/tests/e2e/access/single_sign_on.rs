@@ -301,7 +301,8 @@ async fn robot_lapses_while_its_owner_stays_away() {
     let robot = parse(&send(&setup.cluster, 0, put("/account/robots/ci", &user, &json!({}))).await);
     let robot = password("web-dev+ci", text(&robot, "secret"));
     setup.await_refusal(&robot).await;
-    owner(&setup.cluster).run(&format!("{} --replace", setup.add)).await;
+    // The login below needs the client secret, the CA and the claim, which this keeps.
+    owner(&setup.cluster).run("sso create corp --replace --clear robot-grace").await;
     setup.log_in(&[]).await;
     assert_eq!(setup.get("/token", &robot).await.status, 200);
     setup.cluster.finish().await;

@@ -129,8 +129,9 @@ async fn suspicious_grants_and_names_cause_error_or_warning() {
     assert!(!succeeds(&cluster, "grant @dev push team").contains("unclaimed"));
     assert!(!cli(&cluster, "grant ci admin team --tags pr-*").0);
     assert!(!cli(&cluster, "robot create system").0);
-    assert!(succeeds(&cluster, "robot renew ci").contains("warning"));
-    assert!(!succeeds(&cluster, "robot renew ci --ttl 90d").contains("warning"));
+    let [kept, given] = ["robot renew ci", "robot renew ci --ttl 90d"].map(|command| succeeds(&cluster, command));
+    let expiry = |printed: &str| printed.lines().find(|line| line.contains("expires in")).map(str::to_owned);
+    assert!(expiry(&kept).is_some() && expiry(&kept) == expiry(&given) && !kept.contains("warning"), "{kept}");
     succeeds(&cluster, "robot create job --issuer https://127.0.0.1:1 --claim ref=main --audience registry");
     let renewed = succeeds(&cluster, "robot renew job --ttl 90d");
     assert!(renewed.contains("tokens from https://127.0.0.1:1") && renewed.contains("is registry"), "{renewed}");

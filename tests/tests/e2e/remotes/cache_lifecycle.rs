@@ -175,7 +175,7 @@ async fn password_outlives_the_key_that_sealed_it() {
         fixture.run("rotate-keys").await;
         fixture.await_output("audit --action authority.replace --json", |log| log.lines().count() >= rotations).await;
         if rotations == 1 {
-            fixture.add_upstream(&format!("--username ci --password-file {}", file.display())).await;
+            fixture.add_upstream(&format!("--include * --yes --username ci --password-file {}", file.display())).await;
         }
     }
     // A restart drops the password that the node has in memory.

@@ -25,7 +25,7 @@ async fn add_with_password(cluster: &Cluster, source: &SourceRegistry, password:
     source.set_auth(Auth::bearer("ci:s3cret"));
     let file = cluster.directory().join("password");
     std::fs::write(&file, password).expect("the test directory is writable");
-    add(cluster, source, &format!("--username ci --password-file {}", file.display())).await
+    add(cluster, source, &format!("--include * --username ci --password-file {}", file.display())).await
 }
 
 async fn pull_new_image(cluster: &Cluster, source: &SourceRegistry, seed: u64) {
@@ -100,9 +100,14 @@ async fn credential_helper_runs_only_if_the_node_lists_it() {
     let program = cluster.directory().join("docker-credential-test");
     std::fs::write(&program, "#!/bin/sh\necho '{\"Username\":\"ci\",\"Secret\":\"s3cret\"}'\n").unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
-    assert!(add(&cluster, &source, "--credential-helper test").await.unwrap_err().contains("credential_helpers"));
+    assert!(
+        add(&cluster, &source, "--include * --credential-helper test")
+            .await
+            .unwrap_err()
+            .contains("credential_helpers")
+    );
     restart_with(&mut cluster, "LONGSHORE_UPSTREAM_CREDENTIAL_HELPERS", &program.to_string_lossy()).await;
-    add(&cluster, &source, "--credential-helper test").await.unwrap();
+    add(&cluster, &source, "--include * --credential-helper test").await.unwrap();
     pull_new_image(&cluster, &source, 1).await;
     cluster.finish().await;
 }

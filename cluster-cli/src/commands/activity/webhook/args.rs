@@ -92,7 +92,7 @@ Examples:
 pub(crate) struct WebhookAdd {
     #[command(flatten)]
     pub(crate) hook: WebhookSelector,
-    /// URL of the receiver. With --replace, omit it to keep the stored URL, headers and CA bundle
+    /// URL of the receiver. With --replace, omit it to keep the stored one
     #[arg(required_unless_present = "replace")]
     pub(crate) url: Option<String>,
     /// Payload format
@@ -120,10 +120,10 @@ pub(crate) struct WebhookAdd {
     #[arg(long)]
     pub(crate) skip_backfill: bool,
     /// Extra HTTP header as `Name: value`, or @FILE with one header per line (repeatable)
-    #[arg(long = "header", value_name = "HEADER", requires = "url")]
+    #[arg(long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<String>,
     /// CA bundle (PEM) for the receiver. Default: the nodes' system trust store
-    #[arg(long, value_name = "FILE", requires = "url")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
     /// Timeout for each request
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration_ms)]
@@ -134,7 +134,8 @@ pub(crate) struct WebhookAdd {
     /// Initial retry delay while the receiver is down. The delay grows to 32 times this value
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration_ms)]
     pub(crate) backoff: u64,
-    /// Replace an existing webhook with this name, keeping its feed position and signing secret
+    /// Change an existing webhook. It keeps its feed position, its signing secret and the omitted settings, but a new
+    /// URL drops the headers and the CA bundle
     #[arg(long)]
     pub(crate) replace: bool,
 }

@@ -117,9 +117,16 @@ impl Answer {
         Answer { failure: Some(failure), ..Answer::new(Found::Unknown, clock::now()) }
     }
 
-    /// Falls back to an earlier result if this answer has none.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.is_refusal)
+    }
+
+    /// Falls back to an earlier result if this answer has none. An outage therefore does not end a refusal.
     pub(crate) fn or_earlier(mut self, earlier: Option<Answer>) -> Self {
         if let (Found::Unknown, Some(earlier)) = (&self.found, earlier) {
+            if earlier.is_refusal() && !self.is_refusal() {
+                self.failure = earlier.failure;
+            }
             self.found = earlier.found;
         }
         self

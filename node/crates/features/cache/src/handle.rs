@@ -119,6 +119,7 @@ impl Handle {
         keep_running(tasks, "saved tag lists", handle.clone(), |handle| {
             handle.lookups.saved_tags.clone().sweep_periodically(handle.reads, handle.sources)
         });
+        keep_running(tasks, "login checks", handle.remotes.clone(), Remotes::watch_logins);
         keep_running(tasks, "cache completion", handle.clone(), Handle::complete_images);
         handle
     }
@@ -130,6 +131,11 @@ impl Handle {
 
     pub fn sources(&self) -> &Sources {
         &self.sources
+    }
+
+    /// Imports and mirrors share these clients.
+    pub fn remotes(&self) -> &Remotes {
+        &self.remotes
     }
 
     pub fn names(&self) -> &Names {

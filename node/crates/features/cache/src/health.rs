@@ -42,11 +42,13 @@ pub struct Failure {
     pub kind: FailureKind,
     pub message: String,
     pub retry_after: Option<Duration>,
+    /// The source works, and refuses this manifest. A cached copy must not stand in for it.
+    pub(crate) is_refusal: bool,
 }
 
 impl Failure {
     pub(crate) fn new(kind: FailureKind, message: impl ToString) -> Self {
-        Failure { kind, message: message.to_string(), retry_after: None }
+        Failure { kind, message: message.to_string(), retry_after: None, is_refusal: false }
     }
 
     pub(crate) fn other(message: impl ToString) -> Self {

@@ -9,6 +9,7 @@
 //! blob                downloads blobs once for the cluster, and streams them meanwhile
 //! names               maps the names that mirror clients use to repositories
 //! source              the upstream or cut-over source of a repository
+//! reach               what an upstream lets clients read
 //! answer              queries, answers and their lifetimes
 //! settings, health    an upstream's settings; failures, backoff and counters
 //! platform, via       selects the entries of an index; selects the node of a `--via` region
@@ -21,11 +22,13 @@ mod health;
 mod lookup;
 pub mod names;
 mod platform;
+mod reach;
 mod settings;
 pub mod source;
 mod via;
 
 pub use handle::{Error, Handle, ManifestRequest, Served, Warning};
 pub use health::{Failure, FailureKind, Stats};
+pub use reach::Reach;
 pub use settings::Settings;
 pub use source::{Remote, Source, Sources};

@@ -6,14 +6,11 @@ use std::time::Duration;
 
 use boxed::boxed;
 use consensus::{ReadConsistency, Reads, WatchTopic};
-use domain::RepositoryName;
 use parking_lot::RwLock;
 use state::view::{Error, View};
 use tokio::sync::watch;
 
 const DOCKER_HUB_ALIAS: &str = "docker-io";
-/// The beginnings of the hosts, besides Docker Hub, at which every name has at least two components.
-const HOSTS_WITH_OWNERS: [&str; 6] = ["quay.", "ghcr.io", "gcr.io", "nvcr.io", "public.ecr.aws", "registry.gitlab."];
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The names of one upstream.
@@ -43,21 +40,17 @@ impl Namespace {
 
     /// The local name for a request that selected this upstream by its alias.
     pub fn local_name(&self, name: &str) -> String {
-        // A prefix without a dot may also be an organization, as in `quay.io/quay/clair`.
-        self.qualify(self.strip_prefix(name).filter(|_| self.prefix.contains('.')).unwrap_or(name))
+        self.local_name_at(&self.name, name)
     }
 
-    /// The local name for a request that selected this upstream by `ns`. With `override_path`, containerd also sends
-    /// the prefix. It is read as an organization only if the rest is no complete name, or that repository is cached.
-    pub fn local_name_by_ns(&self, name: &str, is_cached: impl Fn(&str) -> bool) -> String {
-        let literal = self.local_name(name);
-        let has_prefix = self.strip_prefix(name).is_some_and(|rest| rest.contains('/') || !self.requires_owner());
-        if has_prefix && literal != name && !is_cached(&literal) { name.to_owned() } else { literal }
-    }
-
-    fn requires_owner(&self) -> bool {
-        let is_host = |host: &&str| self.name.starts_with(*host) || self.address.starts_with(*host);
-        self.is_docker_hub || (!self.address.contains('/') && HOSTS_WITH_OWNERS.iter().any(is_host))
+    /// The local name of the image `host/name`. With `override_path`, containerd puts the prefix before the name. That
+    /// is removed only where it cannot be an organization, as `quay` is in `quay.io/quay/clair`.
+    pub fn local_name_at(&self, host: &str, name: &str) -> String {
+        let is_host = |text: &str| text.contains('.') && is_same_host(&host.replace(':', "-"), text);
+        // At Docker Hub, a name has at most two components, and an organization has no dot.
+        let is_impossible = |rest: &str| self.is_docker_hub && (rest.contains('/') || self.prefix.contains('.'));
+        let rest = self.strip_prefix(name).filter(|rest| self.prefix.split('/').any(is_host) || is_impossible(rest));
+        self.qualify(rest.unwrap_or(name))
     }
 
     fn is_official_image(&self, name: &str) -> bool {
@@ -142,12 +135,6 @@ impl Names {
         Namespaces::read(&view.ok()?.ok()?).ok()
     }
 
-    /// Whether this node knows a manifest in the repository.
-    pub fn is_cached(&self, name: &str) -> bool {
-        let Ok(name) = RepositoryName::parse(name) else { return false };
-        self.reads.local_view().and_then(|view| view.manifests(&name, None, 1)).is_ok_and(|rows| !rows.is_empty())
-    }
-
     /// Whether `ns` names this registry. `dialled` is the request's host, and `configured` lists further names.
     pub fn is_local(&self, ns: &str, dialled: &str, configured: &[String]) -> Result<bool, Error> {
         if is_same_host(ns, dialled) || configured.iter().any(|name| is_same_host(ns, name)) {
@@ -202,14 +189,29 @@ mod tests {
             ("docker.io", "docker.io/library/nginx", Some("docker.io/library/nginx")),
             ("Quay.example.com:443", "quay/clair", Some("quay/quay/clair")),
             ("team.example.com", "app", Some("team/app")),
-            ("team.example.com", "team/app", Some("team/app")),
-            ("team.example.com", "team/cached", Some("team/team/cached")),
-            ("quay.example.com", "quay/quay/clair", Some("quay/quay/clair")),
             ("harbor.example.com", "app", None),
             ("quay.example.com:5000", "app", None),
         ] {
-            let local = namespaces().by_ns(ns).map(|it| it.local_name_by_ns(name, |name| name == "team/team/cached"));
+            let local = namespaces().by_ns(ns).map(|it| it.local_name_at(ns, name));
             assert_eq!(local.as_deref(), expected, "{ns} {name}");
+        }
+    }
+
+    #[test]
+    fn prefix_is_removed_only_if_it_cannot_be_an_organization() {
+        for (upstream, prefix, ns, name, expected) in [
+            ("acme", "acme", "ghcr.io", "acme/tools/app", "acme/acme/tools/app"),
+            ("acme", "acme", "acme", "acme/app", "acme/acme/app"),
+            ("acme.io", "acme.io", "registry.acme.io", "acme.io/tools/app", "acme.io/acme.io/tools/app"),
+            ("ghcr.io", "cache/gh", "ghcr.io", "cache/gh/app", "cache/gh/cache/gh/app"),
+            ("ghcr.io", "ghcr.io", "ghcr.io", "ghcr.io/acme/app", "ghcr.io/acme/app"),
+            ("ghcr.io", "cache/ghcr.io", "ghcr.io", "cache/ghcr.io/acme/app", "cache/ghcr.io/acme/app"),
+            ("a.test:5000", "a.test-5000", "a.test:5000", "a.test-5000/app", "a.test-5000/app"),
+            ("docker.io", "hub", "docker.io", "hub/library/nginx", "hub/library/nginx"),
+            ("docker.io", "hub", "docker.io", "hub/nginx", "hub/hub/nginx"),
+        ] {
+            let namespace = Namespace::new(upstream, prefix, &format!("https://{ns}"));
+            assert_eq!(namespace.local_name_at(ns, name), expected, "{upstream} {name}");
         }
     }
 

@@ -116,7 +116,7 @@ impl Source {
 
     pub fn record_failure(&self, error: &upstream::Error) -> Failure {
         let message = format!("cannot fetch `{}` from {}: {error}", self.remote_name, self.remote);
-        let failure = Failure { kind: error.into(), message, retry_after: error.retry_after };
+        let failure = Failure { retry_after: error.retry_after, ..Failure::new(error.into(), message) };
         // A mistyped name says nothing about the source's health.
         if !error.is_not_found() && !error.is_repository_hidden() {
             self.record(&failure);

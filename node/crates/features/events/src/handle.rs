@@ -70,6 +70,13 @@ pub struct NewWebhook {
     pub replace: bool,
 }
 
+/// The encrypted settings of a webhook.
+pub struct Destination {
+    pub url: String,
+    pub headers: Vec<(String, String)>,
+    pub ca_bundle: String,
+}
+
 /// A webhook's settings and delivery progress, as recorded in the replicated state.
 #[derive(Clone, Debug)]
 pub struct WebhookStatus {
@@ -193,6 +200,17 @@ impl Handle {
             return Err(Error::Undeliverable(DeliveryOutcome::forbidden(reason)));
         }
         Ok((self.save(origin, name, subscription, &secrets, existing.map(|hook| hook.changed)).await?, secret))
+    }
+
+    /// `None` if the webhook does not exist, or its secrets cannot be decrypted.
+    pub fn destination(&self, view: &state::View, name: &str) -> Result<Option<Destination>, view::Error> {
+        let hook = view.webhook(name)?;
+        let secrets = hook.and_then(|hook| Secrets::unseal(&self.metadata.security, name, &hook.subscription.sealed));
+        Ok(secrets.map(|Secrets { url, headers, authorities, .. }| Destination {
+            url,
+            headers,
+            ca_bundle: authorities,
+        }))
     }
 
     /// Names the encrypted settings that replacing a webhook would change. Headers have the form `Name: value`.

@@ -30,7 +30,7 @@ mod sites;
 mod status;
 
 pub use feed::{Feed, FeedError, FeedStart, Page};
-pub use handle::{Error, Handle, NewWebhook, WebhookStatus};
+pub use handle::{Destination, Error, Handle, NewWebhook, WebhookStatus};
 pub use notice::{Notice, SharedEvent};
 pub use refusals::Refusals;
 pub use secrets::sealing_context;

@@ -177,7 +177,10 @@ impl Options {
         let selects_less = !given.tags.is_empty() || !given.repositories.is_empty();
         if given.restore && (changes_names || selects_less || given.every_ms > 0 || given.overwrite) {
             let message = "--restore excludes --prefix, --map, --tags, --repository, --every and --overwrite";
-            return Err(OperationError::invalid(message, "omit them; --include and --exclude select repositories"));
+            return Err(OperationError::invalid(
+                message,
+                "omit or clear them; --include and --exclude select repositories",
+            ));
         }
         Ok(options)
     }
@@ -201,7 +204,7 @@ impl Options {
         require(
             !self.no_tags || (self.tags.is_empty() && !self.prune && !self.restore),
             "--no-tags excludes --tags, --prune and --restore",
-            "omit them, or omit --no-tags",
+            "omit or clear either those or --no-tags",
         )?;
         require(list_bytes <= NAME_LIST_BYTES_MAX, "the repository list exceeds 200 KiB", "use several imports")?;
         require(

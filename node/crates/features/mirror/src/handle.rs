@@ -53,7 +53,7 @@ impl Handle {
 
     #[boxed]
     pub async fn add(&self, origin: Origin, request: AddMirrorRequest) -> Result<ChangeRemoteResponse, OperationError> {
-        let AddMirrorRequest { name, connection, settings, replace } = request;
+        let AddMirrorRequest { name, connection, settings, replace, .. } = request;
         let MirrorSettings { prefix, deletes, via, strip_prefix } = settings.unwrap_or_default();
         let view = self.context.reads.view(remotes::consistency_for(&origin), None).await?;
         let stored = view.mirror(&name)?;

@@ -58,6 +58,12 @@ pub fn consistency_for(origin: &Origin) -> ReadConsistency {
     if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable }
 }
 
+/// True if `given` is a spelling of the address in a row: that of a registry, a bucket or a directory.
+pub fn is_same_address(given: &str, stored: &str) -> bool {
+    given.trim_end_matches('/') == stored.trim_end_matches('/')
+        || upstream::normalize_url(given).is_some_and(|url| url == stored)
+}
+
 /// A row without its secrets.
 pub fn summary(row: &Remote) -> RemoteSummary {
     RemoteSummary {
@@ -124,7 +130,7 @@ fn validate(spec: RemoteConnection) -> Result<(Remote, Secrets), OperationError>
 /// A `context` is the [`state::rows::RemoteKind::sealing_context`] of a row.
 #[derive(Clone)]
 pub struct Remotes {
-    reads: consensus::Reads,
+    pub(crate) reads: consensus::Reads,
     security: consensus::Security,
     settings: Arc<NodeSettings>,
     clients: Arc<Mutex<BTreeMap<String, CachedClient>>>,

@@ -60,11 +60,26 @@ pub(crate) struct Authenticator {
     pub(crate) realm: Option<Url>,
     pub(crate) login: LoginSource,
     tokens: Mutex<HashMap<String, TokenSlot>>,
+    pub(crate) standing: Mutex<Standing>,
+}
+
+/// What the registry last said about the login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Accepted,
+    /// A request was denied, and nothing shows whether the login is the cause.
+    Doubtful,
+    Rejected,
 }
 
 impl Authenticator {
     pub(crate) fn new(root: Url, realm: Option<Url>, login: LoginSource) -> Authenticator {
-        Authenticator { root, realm, login, tokens: Mutex::default() }
+        Authenticator { root, realm, login, tokens: Mutex::default(), standing: Mutex::new(Standing::Accepted) }
+    }
+
+    /// Makes the next request for `scope` present the login.
+    pub(crate) fn forget_token(&self, scope: &str) {
+        self.tokens.lock().remove(scope);
     }
 
     /// Whether the registry itself may see the password. Harbor requires that for its catalog.
@@ -86,7 +101,7 @@ impl Authenticator {
         let message =
             format!("{} asks for the password at {realm}, which is not the recorded realm", self.root.authority());
         Error::new(ErrorKind::Misconfigured, message)
-            .with_advice("the password was not sent. If you trust that address, set the login again with --realm")
+            .with_advice("the password was not sent. If you trust that address, pass the login again, with --realm")
     }
 
     /// `scope` is a space-separated list. A credential from before `rejected_at` is not used again.
@@ -129,6 +144,9 @@ impl Authenticator {
             None => {
                 let scopes = Vec::from_iter(scope.split_whitespace().chain(added));
                 let result = self.fetch_or_explain(transport, &realm, service, &scopes).await;
+                if result.is_ok() {
+                    *self.standing.lock() = Standing::Accepted;
+                }
                 *slot = Some(TokenRequest { answered_at: clock::now(), added_scopes, result: result.clone() });
                 result?
             }

@@ -9,10 +9,10 @@ use boxed::boxed;
 use domain::RepositoryName;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
-use runtime::clock;
+use runtime::clock::{self, Instant};
 use tls::Url;
 
-use crate::auth::Authenticator;
+use crate::auth::{Authenticator, Standing};
 use crate::endpoint::{Endpoint, NodeSettings, Secrets};
 use crate::error::{Denial, Error, ErrorKind};
 use crate::login::LoginSource;
@@ -24,6 +24,8 @@ use crate::well_known;
 
 /// Longer than the interval at which a limited request is repeated.
 const THROTTLED_FOR: Duration = Duration::from_secs(2);
+/// The shortest pause between two checks of a login that may have been rejected.
+const DOUBT_INTERVAL: Duration = Duration::from_secs(30);
 /// The ranges that all parallel downloads from one registry request or hold in memory, beyond one each.
 pub(crate) const RANGES_MAX: usize = 32;
 
@@ -55,6 +57,8 @@ pub(crate) struct Shared {
     /// The challenge that is answered in advance, which saves a round trip for each request.
     pub(crate) challenge: Mutex<Option<Challenge>>,
     pub(crate) first_contact: tokio::sync::OnceCell<()>,
+    created: Instant,
+    login_checked: Mutex<Option<Instant>>,
     pub(crate) throttle: Mutex<Throttle>,
     /// The registry has refused the HEAD of a blob that it serves.
     pub(crate) refuses_blob_heads: AtomicBool,
@@ -99,6 +103,8 @@ impl Client {
             registry,
             challenge: Mutex::default(),
             first_contact: tokio::sync::OnceCell::new(),
+            created: clock::now(),
+            login_checked: Mutex::default(),
             throttle: Mutex::default(),
             refuses_blob_heads: AtomicBool::new(false),
             is_longshore: AtomicBool::new(false),
@@ -181,12 +187,44 @@ impl Client {
         if self.0.auth.login.is_anonymous() && self.probe().await?.is_some() {
             return Ok(());
         }
-        match self.send_and_drain(Request::new(Method::GET, self.api_url("")), "").await {
-            Err(error) if error.status == Some(401) && !self.0.auth.login.is_anonymous() => {
-                Err(Error { denial: Denial::Login, ..error })
-            }
-            result => result.map(drop),
+        let Err(error) = self.send_and_drain(Request::new(Method::GET, self.api_url("")), "").await else {
+            return Ok(());
+        };
+        // A 403 before any challenge comes from a firewall.
+        let is_denied = error.status == Some(401) || (error.status == Some(403) && self.0.challenge.lock().is_some());
+        if !is_denied || self.0.auth.login.is_anonymous() {
+            return Err(error);
         }
+        *self.0.auth.standing.lock() = Standing::Rejected;
+        Err(Error { denial: Denial::Login, ..error })
+    }
+
+    /// Like [`Client::check_health`], but presents the login itself, and not a token from before.
+    #[boxed]
+    pub async fn check_login(&self) -> Result<(), Error> {
+        *self.0.login_checked.lock() = Some(clock::now());
+        self.0.auth.forget_token("");
+        self.check_health().await?;
+        *self.0.auth.standing.lock() = Standing::Accepted;
+        Ok(())
+    }
+
+    /// True if the registry has rejected the login, and has not accepted it since.
+    pub fn is_login_rejected(&self) -> bool {
+        *self.0.auth.standing.lock() == Standing::Rejected
+    }
+
+    /// True if only [`Client::check_login`] can explain a denial.
+    pub fn is_login_doubtful(&self) -> bool {
+        *self.0.auth.standing.lock() == Standing::Doubtful
+    }
+
+    /// True if the last check is `interval` ago. A doubt is resolved sooner.
+    pub fn should_check_login(&self, interval: Duration) -> bool {
+        let checked = *self.0.login_checked.lock();
+        let has_waited = |since: Instant, pause| clock::now() >= since + pause;
+        has_waited(checked.unwrap_or(self.0.created), interval)
+            || (self.is_login_doubtful() && checked.is_none_or(|at| has_waited(at, DOUBT_INTERVAL)))
     }
 
     /// Shows whether a failure concerns the whole registry. Unlike [`Client::ping`], it accepts a registry that does
@@ -218,6 +256,7 @@ impl Client {
     /// Counts a failure, and adds advice to a denial.
     pub(crate) fn record_failure(&self, error: Error) -> Error {
         self.count(|counters| counters.failures += u64::from(!error.is_not_found()));
+        self.record_denial(&error);
         match error.kind {
             ErrorKind::Denied if error.is_repository_hidden() => {
                 error.with_advice("the repository does not exist, or is private")
@@ -228,6 +267,18 @@ impl Client {
             ErrorKind::Denied => error.with_advice("check the user name, the password and the account's permissions"),
             _ => error,
         }
+    }
+
+    fn record_denial(&self, error: &Error) {
+        if error.kind != ErrorKind::Denied || self.0.auth.login.is_anonymous() {
+            return;
+        }
+        let mut standing = self.0.auth.standing.lock();
+        *standing = match (error.denial, *standing) {
+            (Denial::Login, _) => Standing::Rejected,
+            (Denial::Unexplained, Standing::Accepted) => Standing::Doubtful,
+            (_, unchanged) => unchanged,
+        };
     }
 
     pub(crate) fn remember(&self, mut challenge: Option<Challenge>) {

@@ -125,6 +125,11 @@ impl Error {
         self.responder == Responder::Registry && (self.kind == ErrorKind::Rejected || self.status == Some(403))
     }
 
+    /// True if the registry says that it will not serve this content, for example because of a finding or a block.
+    pub fn is_refusal(&self) -> bool {
+        self.is_permanent() && self.is_withheld() && matches!(self.status, Some(403 | 412 | 451))
+    }
+
     /// True for a 429 that says how long to wait.
     pub(crate) fn demands_pause(&self) -> bool {
         self.kind == ErrorKind::RateLimited && self.retry_after.is_some()

@@ -10,7 +10,7 @@ use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use tls::Url;
 
-use crate::auth::CATALOG_SCOPE;
+use crate::auth::{CATALOG_SCOPE, Standing};
 use crate::client::{Client, Purpose, Shared, StaleReads};
 use crate::error::{Denial, Error, ErrorKind, Responder};
 use crate::parse::Challenge;
@@ -142,6 +142,10 @@ impl Client {
             return Err(error);
         }
         if response.status.is_success() {
+            // A token may be older than the rejection.
+            if request.credential.is_some() && !request.has_token() {
+                *auth.standing.lock() = Standing::Accepted;
+            }
             return Ok(response);
         }
         let challenge = response.challenge();

@@ -57,7 +57,7 @@ pub use manifest::{Manifest, ManifestHead};
 pub use parse::Descriptor;
 pub use upload::{BlobReader, Upload};
 pub use usage::{Budget, Counters};
-pub use well_known::{is_docker_hub, well_known_url};
+pub use well_known::{is_docker_hub, normalize_url, well_known_url};
 
 #[cfg(test)]
 mod tests;

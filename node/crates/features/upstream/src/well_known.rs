@@ -1,6 +1,6 @@
 //! The addresses of public registries.
 
-use crate::parse::registry_url;
+use crate::parse::{RegistryUrl, registry_url};
 
 pub(crate) const DOCKER_HUB: &str = "https://registry-1.docker.io";
 
@@ -36,6 +36,12 @@ pub fn is_docker_hub(name_or_url: &str) -> bool {
 pub(crate) fn api_root(root: tls::Url) -> tls::Url {
     let known = well_known_url(root.authority()).filter(|_| root.authority().contains('.'));
     known.and_then(|url| url.parse().ok()).unwrap_or(root)
+}
+
+/// The URL as a client reports it. `None` if it is not that of a registry.
+pub fn normalize_url(text: &str) -> Option<String> {
+    let RegistryUrl { root, namespace } = registry_url(text).ok()?;
+    Some(RegistryUrl { root: api_root(root), namespace }.to_string())
 }
 
 /// These tests call only pure functions, so nothing is resolved or dialled.

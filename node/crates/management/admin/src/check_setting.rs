@@ -56,7 +56,7 @@ pub async fn check(context: Context, request: CheckSettingRequest) -> Result<Che
         Setting::Grant(request) => context.run(request).await?,
         Setting::Namespace(request) => context.run(request).await?,
         Setting::RemoveNamespace(request) => context.run(request).await?,
-        Setting::RateLimit(request) => context.run(request).await?,
+        Setting::RateLimit(request) => context.run(request).await?.map(drop),
         Setting::Signer(request) => context.run(request).await?.map(drop),
         Setting::ScanDatabase(request) => context.run(request).await?,
         Setting::ScanExceptions(request) => context.run(request).await?,

@@ -12,6 +12,7 @@
 //! ```text
 //! rpc                            the protobuf methods that both listeners serve to `cluster-cli`
 //! resources, check_setting       the JSON resources of the API and the console; dry runs for `apply -f`
+//! omitted                        completes a change with the stored settings that it omits
 //! cluster                        regions, members and their status
 //! supply_chain, registries       scans, signers and gates; upstreams, imports, mirrors, sites and exports
 //! images                         inventory, tags, deployed images and the trash
@@ -44,6 +45,7 @@ pub mod local;
 mod members;
 pub mod monitor;
 mod newest_state;
+mod omitted;
 pub mod operation;
 mod paging;
 pub mod parse;

@@ -18,6 +18,7 @@ use tonic::Code;
 use crate::accounts::{rate_limits, roles, sso};
 use crate::activity::events;
 use crate::images::{deployments, image, tags, trash};
+use crate::omitted::Partial;
 use crate::phase::{Phase, PhaseCell};
 use crate::policies::{policy, preview, retention};
 use crate::registries::export::Options;
@@ -109,7 +110,7 @@ queries! {
     ListSigners(ListSignersRequest) for Role => signers::list(context.services(), request).await;
 
     ShowPolicies(ShowPoliciesRequest) for Account => scoped::policies(&context, request).await;
-    PreviewChange(PreviewChangeRequest) for Account => preview::current(&context, request).await;
+    PreviewChange(PreviewChangeRequest) for Account => preview_change(context, request).await;
     ListForeignSettings(ListForeignSettingsRequest) for RoleOrTeam =>
         crate::check_setting::list_foreign(&current(context).await?, request).await;
     SurveyPolicy(SurveyPolicyRequest) for Role => policy::dry_run(context.services(), request).await;
@@ -130,7 +131,7 @@ queries! {
 
     ShowUpstreams(ShowUpstreamsRequest) for Role => remotes::upstreams(context.services(), request).await;
     ShowImports(ShowImportsRequest) for Role => remotes::imports(context.services(), request).await;
-    PlanImport(StartImportRequest) for Role => remotes::imports::survey(&context, request).await;
+    PlanImport(StartImportRequest) for Role => survey_import(&context, request).await;
     ShowMirrors(ShowMirrorsRequest) for Role => remotes::mirrors(context.services(), request).await;
     ListNamespaces(ListNamespacesRequest) for Account => overview::page(&current(context).await?, request).await;
     ShowNamespace(ShowNamespaceRequest) for Account =>
@@ -210,6 +211,24 @@ async fn if_visible<T>(
     context.visible_repository(repository)?;
     let result = query.await;
     context.refreshed()?.visible_repository(repository).and(result)
+}
+
+async fn survey_import(
+    context: &Context,
+    request: types::StartImportRequest,
+) -> Result<types::PlanImportResponse, Error> {
+    remotes::imports::survey(context, Partial(request).completed(&context.caught_up().await?)?).await
+}
+
+async fn preview_change(
+    context: Context,
+    mut request: types::PreviewChangeRequest,
+) -> Result<types::PreviewChangeResponse, Error> {
+    if let Some(add) = request.add_upstream.take() {
+        context.authorize(Operation::PreviewChange)?;
+        request.add_upstream = Some(Partial(add).completed(&context.caught_up().await?)?);
+    }
+    preview::current(&context, request).await
 }
 
 async fn dry_run(context: Context, request: types::DryRunRequest) -> Result<types::ChangeReport, Error> {

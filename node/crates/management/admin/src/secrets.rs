@@ -24,7 +24,7 @@ impl SealedSecret {
 }
 
 fn repeat(command: &str) -> String {
-    format!("run `cluster-cli {command} --replace` with its former options")
+    format!("run `cluster-cli {command} --replace` with its secrets")
 }
 
 pub fn sealed(view: &View) -> Result<Vec<SealedSecret>, Error> {

@@ -3,6 +3,7 @@
 //! Requests implement `Deserialize`, with defaults for absent fields, and responses implement `Serialize`. Fields keep
 //! their protobuf names. Bytes are base64 strings, and enumerations are numbers.
 
+pub use policy::omitted::{Keep, drop_if};
 pub use proto::admin::*;
 pub use proto::admin::{
     AcmeAuthority as AcmeServer, AppointRequest as BindOidcRequest, AppointResponse as BindOidcResponse,

@@ -145,6 +145,9 @@ problem_codes! {
                 "Replace the certificate files, or check a managed certificate with `cluster-cli cert show`.";
         SecretLost = "secret_lost": "A secret or key was not restored from a backup.",
             "A secret was not restored" => "Replace the secret or key.";
+        LoginRejected = "login_rejected": "Another registry rejects the login of an upstream, an import or a mirror.",
+            "Another registry rejects the login" =>
+                "Cached and copied images stay. Set the login again with `--replace --username NAME`.";
         BackupFailing = "backup_failing": "The node's last scheduled backup failed.",
             "Backups are failing" => "Check the free space and permissions of the backup destination.";
     }

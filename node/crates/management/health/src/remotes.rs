@@ -28,6 +28,10 @@ pub fn add_activity(total: &mut UpstreamStatus, node: &UpstreamStatus) {
         total.state.clone_from(&node.state);
         sum.rate_limit_remaining = part.rate_limit_remaining.or(sum.rate_limit_remaining);
     }
+    sum.login_rejected |= part.login_rejected;
+    if sum.login_rejected {
+        "failing".clone_into(&mut total.state);
+    }
     if part.last_error_ms > sum.last_error_ms {
         (sum.last_error_ms, sum.last_error) = (part.last_error_ms, part.last_error.clone());
     }

@@ -11,6 +11,7 @@
 //! team          the settings that a team adds
 //! settings      the settings of one prefix
 //! rules         quotas and retention rules, and their text form
+//! omitted       the settings that a command may omit
 //! webhooks      the defaults of a webhook, which the same front ends share
 //! rate_limits   the messages for rate limits
 //! gates         the settings of signers and gates
@@ -18,6 +19,7 @@
 //! ```
 
 pub mod gates;
+pub mod omitted;
 mod plan;
 pub mod rate_limits;
 mod rules;

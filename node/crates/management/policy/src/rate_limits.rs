@@ -32,5 +32,5 @@ pub fn request(subject: &str, limit: Option<RateLimit>) -> SetRateLimitRequest {
         Some(limit) => Change::Set(to_message(subject, limit)),
         None => Change::Remove(subject.to_owned()),
     };
-    SetRateLimitRequest { change: Some(change) }
+    SetRateLimitRequest { change: Some(change), keep: Vec::new() }
 }

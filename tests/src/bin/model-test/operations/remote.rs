@@ -53,7 +53,12 @@ async fn add_job(world: &mut World, kind: JobKind, command: &str, deleting_flags
     let login = "--username ci --password-file password --allow-http --allow-network 127.0.0.1";
     let via = draw_via(world)?;
     let via_flag = via.map(|region| format!("--via {region}")).unwrap_or_default();
-    if world.command(&format!("{command} {flags} {via_flag} {login} {replace}")).await?.is_ok() {
+    let mut cleared =
+        Vec::from_iter(deleting_flags.split(' ').filter_map(|word| word.strip_prefix("--")).filter(|_| !deletes));
+    cleared.extend(via.is_none().then_some("via"));
+    let clear =
+        if replace.is_empty() || cleared.is_empty() { String::new() } else { format!("--clear {}", cleared.join(",")) };
+    if world.command(&format!("{command} {flags} {via_flag} {login} {replace} {clear}")).await?.is_ok() {
         world.model.metadata.jobs.insert(kind, Job { deletes, via, ..Job::default() });
     }
     Ok(())
@@ -83,7 +88,7 @@ fn mark_resumed(world: &mut World, kind: JobKind) {
 }
 
 pub(super) async fn add_upstream(world: &mut World) -> Step {
-    let command = format!("upstream create vendor --url {}/vendor", world.testbed.remote.url());
+    let command = format!("upstream create vendor --include '*' --url {}/vendor", world.testbed.remote.url());
     add_job(world, JobKind::Upstream, &command, "--size 200KB").await
 }
 

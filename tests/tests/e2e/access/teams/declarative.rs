@@ -126,8 +126,9 @@ async fn file_manages_upstreams_and_mirrors_with_their_passwords() {
         source.url(),
         password_file.display()
     );
-    let file =
-        format!("[[upstream]]\nname = 'hub'\nttl = '1001ms'\n{connection}[[mirror]]\nprefix = 'out'\n{connection}");
+    let file = format!(
+        "[[upstream]]\nname = 'hub'\nallow = ['*']\nttl = '1001ms'\n{connection}[[mirror]]\nprefix = 'out'\n{connection}"
+    );
 
     source.set_auth(Auth::basic("ci:s3cret-a"));
     std::fs::write(&password_file, "wrong").unwrap();

@@ -24,7 +24,7 @@ async fn connect(drill: &mut Drill, other: &SourceRegistry) -> Vec<String> {
     let commands = [
         "mirror create team --prune",
         "import start vendor --include 'vendor/*' --prune --every 1s --from",
-        "upstream create hub --url",
+        "upstream create hub --include '*' --url",
     ];
     let commands = commands.map(|command| format!("cluster-cli {command} {connection}"));
     for command in &commands {

@@ -7,7 +7,7 @@ use super::case::{Case, UNREADABLE};
 
 /// Every pull of a tag asks the upstream. A busy test machine must not look like a slow upstream.
 async fn add_upstream(case: &Case) {
-    case.run(&format!("upstream create --ttl 0s --timeout 10s --url {}", case.connection(""))).await;
+    case.run(&format!("upstream create --include * --ttl 0s --timeout 10s --url {}", case.connection(""))).await;
 }
 
 pub(super) async fn serves_images_and_lists(case: Case) {
@@ -72,7 +72,8 @@ pub(super) async fn short_rate_limit_fails_no_pull(case: Case) {
 }
 
 pub(super) async fn wrong_password_is_refused(case: Case) {
-    let command = format!("upstream create {} --url {}", case.name, case.connection_with("", "another-password"));
+    let command =
+        format!("upstream create {} --include * --url {}", case.name, case.connection_with("", "another-password"));
     let error = case.cli.try_run(&command).await.expect_err("the login is checked");
     assert!(error.contains("401"), "{error}");
 }

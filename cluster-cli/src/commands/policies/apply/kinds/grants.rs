@@ -37,6 +37,7 @@ impl Grant {
     /// A grant without permissions revokes.
     fn step(&self, id: &ResourceId, phase: Phase) -> Step {
         let request = SetGrantRequest {
+            keep: Vec::new(),
             prefix: prefix_of(id).to_owned(),
             grantee: id.name.clone(),
             actions: Some(self.permissions),

@@ -47,7 +47,13 @@ impl Mirror {
 
     fn request(&self, id: &ResourceId, replace: bool) -> AddMirrorRequest {
         let connection = self.connection.request.clone();
-        AddMirrorRequest { name: id.name.clone(), connection, settings: Some(self.settings.clone()), replace }
+        AddMirrorRequest {
+            name: id.name.clone(),
+            connection,
+            settings: Some(self.settings.clone()),
+            replace,
+            keep: Vec::new(),
+        }
     }
 }
 

@@ -14,14 +14,12 @@ use crate::commands::policies::apply::values::{self, word};
 use crate::commands::policies::apply::{
     Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
 };
-use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, stored_federation};
+use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, NEVER_MS, stored_federation};
 use crate::value_parsers::duration_ms;
 
 const KEYS: &[&str] = &["name", "ttl", "overlap", "secret_env", "secret_file", "issuer", "audience", "claims"];
 pub(crate) const SECTION: Section = Section { name: "robot", label: "robot", identity: "name", keys: KEYS };
 
-/// The lifetime with which the admin API makes an account never expire.
-const NEVER_MS: u64 = u64::MAX;
 /// A cluster errs on the late side when it sets an expiry, and that must not count as a longer lifetime.
 const TTL_TOLERANCE_MS: u64 = 3_600_000;
 /// A cluster stores a robot's secret under a fast hash, which protects only a long random one.

@@ -49,6 +49,7 @@ impl Kind for ScanDatabaseKind {
     fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let request = |settings: Option<ScanDatabaseSettings>| {
             Request::ScanDatabase(SetScanDatabaseRequest {
+                keep: Vec::new(),
                 remove: settings.is_none(),
                 settings,
                 accept: String::new(),

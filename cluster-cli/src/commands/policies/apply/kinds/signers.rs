@@ -70,7 +70,13 @@ impl Kind for SignerKind {
     fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let request = |id: &ResourceId, trust: Option<SignerTrust>| {
             let remove = trust.is_none();
-            Request::Signer(SetSignerRequest { name: id.name.clone(), trust, replace: true, remove, dry_run: false })
+            Request::Signer(SetSignerRequest {
+                name: id.name.clone(),
+                trust,
+                replace: true,
+                remove,
+                ..Default::default()
+            })
         };
         for (id, _, new) in transition.writes(|all| &all.signers) {
             steps.push(Step::new(id, Phase::SetGateInputs, request(id, Some(new.clone()))));

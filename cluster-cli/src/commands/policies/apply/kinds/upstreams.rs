@@ -76,7 +76,13 @@ impl Upstream {
 
     fn request(&self, replace: bool) -> AddUpstreamRequest {
         let connection = self.connection.request.clone();
-        AddUpstreamRequest { name: self.name.clone(), connection, settings: Some(self.settings.clone()), replace }
+        AddUpstreamRequest {
+            name: self.name.clone(),
+            connection,
+            settings: Some(self.settings.clone()),
+            replace,
+            keep: Vec::new(),
+        }
     }
 
     fn overlaps(&self, other: &Upstream) -> bool {

@@ -75,7 +75,15 @@ impl Webhook {
     fn request(&self, id: &ResourceId) -> Request {
         let Destination { url, headers, ca_bundle: authorities } = self.destination.clone();
         let settings = Some(self.settings.clone());
-        let add = AddWebhook { url, headers, authorities, settings, replace: true, for_team: self.belongs_to_team };
+        let add = AddWebhook {
+            url,
+            headers,
+            authorities,
+            settings,
+            replace: true,
+            for_team: self.belongs_to_team,
+            keep: Vec::new(),
+        };
         Request::Webhook(ChangeWebhookRequest { name: id.name.clone(), change: Some(Change::Add(add)) })
     }
 }

@@ -35,6 +35,7 @@ impl ApplyContext<'_> {
         let key = space::principal(name);
         let before: Option<PrincipalRow> = self.state.row(&key)?;
         let owner = self.check_account_name(set, before.as_ref())?;
+        self.check_secret_is_new(set, before.as_ref())?;
         require(groups.iter().flatten().all(|group| is_operator_name(group)), InvalidCommand::Grantee)?;
         check_limit(LimitKind::Groups, groups.as_ref().map_or(0, |groups| groups.len()), self.rules.groups_max)?;
         // A secret would let the user in after the issuer has disabled them.
@@ -60,6 +61,10 @@ impl ApplyContext<'_> {
             (None, None) => return Err(InvalidCommand::UnknownPrincipal.into()),
         };
         self.update_robot_rows(set, before.as_ref())?;
+        self.record_lifetime(set, &credential)?;
+        if let Some(replaced) = before.as_ref().filter(|row| row.credential != credential) {
+            self.retire_secret(&replaced.credential)?;
+        }
         let now_ms = self.now_ms();
         let row = PrincipalRow {
             credential,
@@ -147,12 +152,11 @@ impl ApplyContext<'_> {
         let key = space::principal(name);
         require(self.state.contains_key(&key)?, InvalidCommand::UnknownPrincipal)?;
         self.has_removed_team_robot = self.namespace_of(name)?.is_some();
-        self.state.delete(key)?;
+        self.delete_account_rows(name)?;
         for space in [Space::Roles, Space::SsoUsers, Space::EndedSessions, Space::DisabledUsers] {
             self.state.delete(named(space, name))?;
         }
         self.leave_team_groups(name)?;
-        self.delete_robot_rows(name)?;
         // A team must not shed an operator's limit by creating its robot again.
         let keeps_limit = self.has_removed_team_robot && self.client().is_some();
         if is_account(name) && !keeps_limit {
@@ -162,8 +166,7 @@ impl ApplyContext<'_> {
         let (robots, users) = self.accounts_named_after(name)?;
         for robot in robots {
             self.state.delete(named(Space::EndedSessions, &robot))?;
-            self.state.delete(space::principal(&robot))?;
-            self.delete_robot_rows(&robot)?;
+            self.delete_account_rows(&robot)?;
             self.forget_refusals(&robot)?;
         }
         // Delete the grants, so that a future principal with the same name does not inherit them.

@@ -238,6 +238,8 @@ fn login_rows(lines: &mut GoldenLines) {
     lines.row("previous-secret", &named(Space::PreviousSecrets, "r"), &previous);
     let uses = RobotUses { created: Revision(1), times: vec![(Revision(2), 3)] };
     lines.row("robot-uses", &named(Space::RobotUses, "r"), &uses);
+    lines.row("retired-secret", &named(Space::RetiredSecrets, "h"), &Marker);
+    lines.row("robot-lifetime", &named(Space::RobotLifetimes, "r"), &super::identity::RobotLifetime(3));
     let claims = vec![("n".to_owned(), "v".to_owned())];
     let attempt = SsoAttempt { at_ms: 3, subject: "s".to_owned(), refusal: "r".to_owned(), claims };
     lines.row("sso-attempts", &named(Space::SsoAttempts, "i"), &SsoAttempts(vec![attempt]));

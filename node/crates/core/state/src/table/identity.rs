@@ -18,6 +18,11 @@ pub(crate) struct RoleRow(pub(crate) Role);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SsoAttempts(pub(crate) Vec<SsoAttempt>);
 
+/// In milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RobotLifetime(pub(crate) u64);
+
+impl_row!(RobotLifetime(_));
 impl_row!(RoleRow(_));
 impl_row!(SsoIssuer { url, settings, sealed_secret, group_mappings, robot_grace_ms, changed });
 impl_row!(SsoUser { issuer, url, subject, groups, last_login_ms, robots_until_ms });

@@ -8,7 +8,7 @@ use crate::rows::{self, TokenPurpose};
 use crate::table::access::SealedSecret;
 use crate::table::access_control::ReadAccess as _;
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
-use crate::table::identity::{SsoAttempts, named};
+use crate::table::identity::{RobotLifetime, SsoAttempts, named};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
@@ -76,6 +76,16 @@ impl View {
     /// Newest first.
     pub fn sso_attempts(&self, issuer: &str) -> Result<Vec<rows::SsoAttempt>, Error> {
         Ok(self.rows.row::<SsoAttempts>(&named(Space::SsoAttempts, issuer))?.unwrap_or_default().0)
+    }
+
+    /// True if a robot has lost the secret with this hash.
+    pub fn is_secret_retired(&self, credential: &str) -> Result<bool, Error> {
+        Ok(self.rows.contains_key(&named(Space::RetiredSecrets, credential))?)
+    }
+
+    /// The lifetime that a robot was last given. `None` if that was below format level 21.
+    pub fn robot_lifetime_ms(&self, name: &str) -> Result<Option<u64>, Error> {
+        Ok(self.rows.row(&named(Space::RobotLifetimes, name))?.map(|RobotLifetime(ms)| ms))
     }
 
     pub fn robot_uses(&self, name: &str) -> Result<rows::RobotUses, Error> {

@@ -16,7 +16,7 @@ use crate::outcome::Refusal;
 use crate::rows::{ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, TagOwnership, Upstream};
 use crate::table::read::ReadState;
 use crate::table::remote::{OpaqueRow, ReadRemotes as _, Section, Tombstone};
-use crate::table::space::Space;
+use crate::table::space::{KeyBuilder, Space};
 use crate::table::undo::restored_key;
 
 type Records = Vec<(String, Vec<u8>)>;
@@ -109,7 +109,10 @@ impl View {
 
     /// True if the job has downloaded the blob from its source. Adding it then exposes nothing new.
     pub fn import_supplied(&self, job: &ImportJob, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.rows.contains_key(&Section::Blobs.key(job.created).digest(digest).build())?)
+        // The records of an earlier source remain until they are cleaned up.
+        let cleanup = KeyBuilder::new(Space::ImportCleanup).u64(job.created.0).raw(&[Section::Blobs as u8]).build();
+        let record = Section::Blobs.key(job.created).digest(digest).build();
+        Ok(self.rows.contains_key(&record)? && !self.rows.contains_key(&cleanup)?)
     }
 
     pub fn tag_ownership(

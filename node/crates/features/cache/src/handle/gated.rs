@@ -109,7 +109,8 @@ impl Handle {
         let content = async {
             let mut manifests = vec![digest];
             self.fetch_children(source, &mut manifests, false).await?;
-            let downloads = Vec::from_iter(manifests.iter().map(|manifest| self.fetch_blobs(source, *manifest)));
+            let mut downloads = Vec::from_iter(manifests.iter().map(|manifest| self.fetch_blobs(source, *manifest)));
+            downloads.extend(manifests.iter().map(|manifest| self.fetch_foreign_layers(source, *manifest)));
             run_all(downloads).await
         };
         // During an outage, the gates decide on the stored signatures.
@@ -234,6 +235,23 @@ impl Handle {
         }
         while !self.missing_blobs(source, manifest)?.is_empty() {
             sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Fetches those that the source holds. An image is complete without the others.
+    #[boxed]
+    async fn fetch_foreign_layers(&self, source: &Source, manifest: Digest) -> Result<(), Error> {
+        if self.registry.residency().outside(source.repository.as_str())?.is_some() {
+            return Ok(());
+        }
+        let manifest = self.resolve(&source.repository, &Reference::Digest(manifest)).await?;
+        let blobs = parse_parts(manifest.body, Some(manifest.media_type)).await?.blobs;
+        for layer in blobs.into_iter().filter(|child| child.is_external) {
+            match self.blobs.ensure(source, layer.digest).await {
+                Ok(_) | Err(blob::Error::NotFound) => {}
+                Err(error) => return Err(blob_failure(layer.digest, &error)),
+            }
         }
         Ok(())
     }

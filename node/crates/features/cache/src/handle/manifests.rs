@@ -65,6 +65,7 @@ impl Handle {
             let timeout = cached.is_some().then(|| settings.timeout());
             let Answer { found, failure, revision, .. } = self.lookups.ask(source, &query, mode, timeout).await;
             match (found, failure, cached.take()) {
+                (_, Some(failure), _) if failure.is_refusal => return Err(failure.into()),
                 (_, Some(_), Some(value)) => {
                     increment(&stats.stale);
                     return Ok(Served { value, warning: Some(Warning::Stale) });

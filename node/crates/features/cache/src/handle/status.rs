@@ -84,6 +84,9 @@ fn measure(view: &View) -> Result<HashMap<String, view::CacheUsage>, view::Error
 }
 
 fn state(remote: &Remote) -> &'static str {
+    if remote.client().is_ok_and(|client| client.is_login_rejected()) {
+        return "failing";
+    }
     match remote.health.lock().condition {
         None => "ok",
         Some(FailureKind::RateLimited) => "rate-limited",
@@ -106,6 +109,7 @@ fn activity(remote: &Remote) -> UpstreamActivity {
         requests: counters.requests,
         errors: load(&stats.errors),
         downloaded_bytes: load(&stats.blob_bytes),
+        login_rejected: client.as_ref().is_some_and(upstream::Client::is_login_rejected),
         rate_limit_remaining: client.and_then(|client| client.budget()).map(|budget| budget.remaining),
         last_success_ms: health.last_success_ms,
         last_error_ms,

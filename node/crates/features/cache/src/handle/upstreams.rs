@@ -6,13 +6,16 @@ use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::text::escape;
 use domain::{RegionName, RepositoryName};
-use proto::admin::{AddUpstreamRequest, ChangeRemoteResponse, RemoveUpstreamRequest, UpstreamSettings};
+use proto::admin::{
+    AddUpstreamRequest, ChangeRemoteResponse, RemoteConnection, RemoteSummary, RemoveUpstreamRequest, UpstreamSettings,
+};
 use remotes::OperationError;
-use state::View;
 use state::command::{Command, RemoteChange};
 use state::rows::{MemberState, RemoteKind, Upstream};
+use state::{View, view};
 
 use super::Handle;
+use crate::reach::{INCLUDE_HINT, Reach};
 use crate::settings::{Settings, eviction_limits};
 
 /// How long `remove` waits for the cached images to be deleted.
@@ -24,16 +27,36 @@ impl Handle {
         build_row(view, request.name, &request.settings.unwrap_or_default(), request.replace)
     }
 
+    /// What the upstream serves now, if it exists, and after [`Handle::add`].
+    pub fn planned_reach(view: &View, request: &AddUpstreamRequest) -> Result<(Option<Reach>, Reach), view::Error> {
+        let before = view.upstream(&request.name)?.map(|row| Reach {
+            remote: remotes::summary(&row.remote),
+            settings: Settings::decode(&row.settings).into_message(&row),
+        });
+        let remote = match request.connection.clone() {
+            Some(RemoteConnection { url, username, credential_helper, .. }) => {
+                RemoteSummary { url, username, credential_helper, ..RemoteSummary::default() }
+            }
+            None => before.as_ref().map(|before| before.remote.clone()).unwrap_or_default(),
+        };
+        Ok((before, Reach { remote, settings: request.settings.clone().unwrap_or_default() }))
+    }
+
     #[boxed]
     pub async fn add(
         &self,
         origin: Origin,
         request: AddUpstreamRequest,
     ) -> Result<ChangeRemoteResponse, OperationError> {
-        let AddUpstreamRequest { name, connection, settings, replace } = request;
         let view = self.reads.view(remotes::consistency_for(&origin), None).await?;
+        let (before, after) = Handle::planned_reach(&view, &request)?;
+        let AddUpstreamRequest { name, connection, settings, replace, .. } = request;
         let mut row = build_row(&view, name, &settings.unwrap_or_default(), replace)?;
         drop(view);
+        if after.lacks_include(before.as_ref()) {
+            let message = format!("upstream `{}` would serve every private image that its login can read", row.name);
+            return Err(OperationError::invalid(message, INCLUDE_HINT));
+        }
         let set = |row: &Upstream| Command::Remote(RemoteChange::SetUpstream(Box::new(row.clone())));
         if connection.is_some() || row.remote.url.is_empty() {
             let mut spec = connection.unwrap_or_default();
@@ -43,15 +66,7 @@ impl Handle {
             row.remote = self.remotes.prepare(&RemoteKind::Upstream.sealing_context(&row.name), spec).await?;
         }
         let revision = self.writes.propose(origin, set(&row)).await?.revision.0;
-        let has_login = !row.remote.username.is_empty() || !row.remote.credential_helper.is_empty();
-        let warning = (has_login && Settings::decode(&row.settings).allow.is_empty()).then(|| {
-            format!(
-                "everyone who may pull from `{}` can pull every private image that this login can; \
-                 --include limits that",
-                row.prefix
-            )
-        });
-        Ok(ChangeRemoteResponse { revision, warnings: warning.into_iter().collect() })
+        Ok(ChangeRemoteResponse { revision, warnings: Vec::new() })
     }
 
     #[boxed]

@@ -1,6 +1,6 @@
 //! Fetches an image into the cache before clients need it.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use boxed::boxed;
@@ -42,7 +42,8 @@ struct Plan {
     wanted: Vec<Platform>,
     offered: Vec<Platform>,
     manifests: HashSet<Digest>,
-    blobs: BTreeSet<Digest>,
+    /// True for a foreign layer, which the upstream need not hold.
+    blobs: BTreeMap<Digest, bool>,
     bytes: u64,
 }
 
@@ -63,7 +64,9 @@ impl Plan {
             }
             self.offered.extend(entry.platform);
         }
-        self.blobs.extend(blobs.iter().filter(|child| !child.is_external).map(|child| child.digest));
+        for child in blobs {
+            *self.blobs.entry(child.digest).or_insert(true) &= child.is_external;
+        }
         self.bytes += manifest.size;
         // An image that is too large is refused before its children cost any pulls.
         if self.manifests.len().max(self.offered.len()) > MANIFESTS_MAX || self.blobs.len() > BLOBS_MAX {
@@ -146,11 +149,16 @@ impl Handle {
                 Visit::Finished(digest) => walk.mark_complete(digest),
             }
         }
-        let (platforms, blobs) = (plan.platforms()?, plan.blobs.len() as u64);
-        let downloads = stream::iter(plan.blobs).map(|digest| self.warm_blob(source, digest));
+        let platforms = plan.platforms()?;
+        let listed = plan.blobs.len() as u64;
+        let downloads = stream::iter(plan.blobs).map(|(digest, is_foreign)| self.warm_blob(source, digest, is_foreign));
         let mut downloads = downloads.buffer_unordered(DOWNLOADS_MAX);
+        let mut blobs = 0;
         while let Some(size) = downloads.next().await {
-            plan.bytes += size?;
+            if let Some(size) = size? {
+                plan.bytes += size;
+                blobs += 1;
+            }
         }
         Ok(WarmUpstreamResponse {
             repository: source.repository.to_string(),
@@ -159,10 +167,17 @@ impl Handle {
             manifests: plan.manifests.len() as u64,
             blobs,
             bytes: plan.bytes,
+            absent_foreign_layers: listed - blobs,
         })
     }
 
-    async fn warm_blob(&self, source: &Source, digest: Digest) -> Result<u64, OperationError> {
+    /// Returns the size, or `None` for a foreign layer that the upstream lacks. Its URLs are never followed.
+    async fn warm_blob(
+        &self,
+        source: &Source,
+        digest: Digest,
+        is_foreign: bool,
+    ) -> Result<Option<u64>, OperationError> {
         let mut result = self.blobs.ensure(source, digest).await;
         for _ in 0..RATE_LIMIT_WAITS_MAX {
             let Err(blob::Error::RateLimited { retry_after, .. }) = &result else { break };
@@ -171,7 +186,10 @@ impl Handle {
             }
             result = self.blobs.ensure(source, digest).await;
         }
-        result.map_err(|error| {
+        if is_foreign && matches!(result, Err(blob::Error::NotFound)) {
+            return Ok(None);
+        }
+        result.map(Some).map_err(|error| {
             let message = format!("cannot cache blob {digest}: {error}");
             match error {
                 blob::Error::NotKept { .. } | blob::Error::Permanent { .. } => OperationError::Conflict(message),

@@ -152,6 +152,8 @@ impl Lookups {
             match is_copied {
                 // The media type of an index entry may be wrong.
                 Ok(false) | Err(_) if child.may_be_manifest => manifests.push(child),
+                // A foreign layer is copied only if the source itself holds it.
+                Ok(false) if child.is_external => {}
                 result => is_complete &= result?,
             }
         }
@@ -185,10 +187,10 @@ impl Lookups {
     }
 }
 
-/// The children that the repository needs and does not have completely.
+/// The children that the repository does not have completely.
 fn missing(view: &View, repository: &RepositoryName, children: Vec<Child>) -> Result<Vec<Child>, Failure> {
     let mut missing = Vec::new();
-    for child in children.into_iter().filter(|child| !child.is_external) {
+    for child in children {
         let is_present = if child.may_be_manifest && view.manifest(repository, &child.digest)?.is_some() {
             !view.is_partial(repository, &child.digest)?
         } else {

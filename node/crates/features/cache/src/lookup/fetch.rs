@@ -297,9 +297,24 @@ async fn observe<T>(
     limit: Duration,
     request: BoxFuture<'_, Result<T, upstream::Error>>,
 ) -> Result<Option<T>, Failure> {
-    let result = timeout(limit, request).await;
-    let result = result.map_or_else(|_| Err(source.record_timeout()), |result| source.observe(result));
+    let result = match timeout(limit, request).await {
+        Ok(Err(error)) if error.is_refusal() && !source.is_fallback() => Err(examine_refusal(source, &error).await),
+        Ok(result) => source.observe(result),
+        Err(_) => Err(source.record_timeout()),
+    };
     result.inspect_err(|failure| source.back_off(failure))
+}
+
+/// An upstream that refuses `/v2/` too has rejected the login, or is behind a firewall. Its cached images then stay.
+async fn examine_refusal(source: &Source, refusal: &upstream::Error) -> Failure {
+    let check = async { source.remote.client()?.check_login().await };
+    match timeout(GET_TIMEOUT, Box::pin(check)).await {
+        Ok(Err(error)) if error.is_login_rejected() => source.record_failure(&error),
+        Ok(Err(error)) if error.kind == ErrorKind::Denied && error.status == refusal.status => {
+            source.record_failure(refusal)
+        }
+        _ => Failure { is_refusal: true, ..source.record_failure(refusal) },
+    }
 }
 
 async fn head(source: &Source, reference: &Reference) -> Result<Option<ManifestHead>, Failure> {

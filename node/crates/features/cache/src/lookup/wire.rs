@@ -70,6 +70,7 @@ pub(super) fn reply(answer: Answer, now: Instant) -> LookupReply {
         rate_limited: failure.kind == FailureKind::RateLimited,
         unreachable: failure.kind == FailureKind::Unreachable,
         permanent: failure.kind == FailureKind::Permanent,
+        refused: failure.is_refusal,
         retry_after_ms: failure.retry_after.map(millis),
     });
     let valid_ms = millis(answer.expires.saturating_duration_since(now));
@@ -103,6 +104,7 @@ pub(super) fn read_reply(reply: LookupReply, sent: Instant) -> Option<Answer> {
             (false, false) => FailureKind::Failed,
         },
         message: failure.message,
+        is_refusal: failure.refused,
         retry_after: failure.retry_after_ms.map(Duration::from_millis),
     });
     let expires = sent.checked_add(Duration::from_millis(reply.valid_ms))?;
@@ -129,7 +131,7 @@ mod tests {
                 Found::Referrers([referrer].into()),
             ] {
                 let kind = if hash[0] < 128 { FailureKind::RateLimited } else { FailureKind::Permanent };
-                let failure = has_failed.then(|| Failure::new(kind, &text));
+                let failure = has_failed.then(|| Failure { is_refusal: hash[1] < 128, ..Failure::new(kind, &text) });
                 let expires = now + Duration::from_millis(size);
                 let answer = Answer { found, failure, revision: Revision(size), expires };
                 prop_assert_eq!(read_reply(reply(answer.clone(), now), now), Some(answer));

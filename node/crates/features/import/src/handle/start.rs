@@ -162,7 +162,7 @@ impl Handle {
     }
 
     async fn build_job(&self, origin: Origin, request: StartImportRequest) -> Result<Job, OperationError> {
-        let StartImportRequest { name, connection, settings, replace } = request;
+        let StartImportRequest { name, connection, settings, replace, keep } = request;
         let given = settings.unwrap_or_default();
         let (options, names) = (Options::parse(&given)?, parse_names(&given)?);
         let stored = self.find(&origin, &name).await?;
@@ -180,8 +180,11 @@ impl Handle {
         }
         // Checks the name, the filters and the caller's role before the source is contacted.
         self.services.propose(Origin { is_dry_run: true, ..origin }, set_job(&job)).await?;
+        // A request that lists what it keeps has a connection only if that changes.
+        let is_changed = connection.is_some() && !keep.is_empty();
         let connection = connection.unwrap_or_default();
         if let Some(existing) = &existing
+            && !is_changed
             && keeps_connection(&job.row.remote, &connection)
         {
             check_login_reuse(existing, &job)?;
@@ -253,7 +256,7 @@ fn check_login_reuse(old: &Job, new: &Job) -> Result<(), OperationError> {
     let has_login = !remote.username.is_empty() || !remote.credential_helper.is_empty();
     if has_login && !api.is_empty() && *api != old.settings.options.gitlab_api {
         let message = "the stored login is not sent to a new --gitlab-api address";
-        return Err(OperationError::invalid(message, "pass --from and the login again"));
+        return Err(OperationError::invalid(message, "pass the login again"));
     }
     Ok(())
 }

@@ -128,6 +128,7 @@ fn add_robot_use(services: &Services, access: &AccessControl, accounts: &mut [Ap
     let view = services.metadata.local_view()?;
     for robot in accounts.iter_mut().filter(|account| account.is_robot) {
         (robot.last_used_ms, robot.previous_secret) = robot_use(services, &view, access, &robot.name)?;
+        robot.lifetime_ms = view.robot_lifetime_ms(&robot.name)?;
         // The CLI of 853f3a62 refuses an overlap without this.
         robot.supports_overlap = true;
     }

@@ -8,13 +8,15 @@ use state::access::{AccessControl, GROUP_PREFIX};
 use state::command::{AuthChange, Command, IdentityChange};
 
 use crate::types::set_rate_limit_request::Change;
-use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, WarningCode};
+use crate::types::{
+    ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, SetRateLimitResponse, WarningCode,
+};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Settings};
 
 const RULE_HINT: &str = "correct the rule; see docs/operating/access-control.md#rate-limits";
 
 #[boxed]
-impl Mutation for SetRateLimitRequest {
+impl Mutation<SetRateLimitResponse> for SetRateLimitRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
         caller.authorize(Operation::SetRateLimit)
     }
@@ -23,7 +25,7 @@ impl Mutation for SetRateLimitRequest {
         Some(Resource::RateLimit(parse(self).ok()?.0))
     }
 
-    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+    async fn plan(&self, context: &Context) -> Result<Plan<SetRateLimitResponse>, Error> {
         let (subject, limit) = parse(self)?;
         let access = context.access();
         let old = access.rate_limits.get(&subject).copied().map(settings);
@@ -36,6 +38,9 @@ impl Mutation for SetRateLimitRequest {
             let empty = subject.strip_prefix(GROUP_PREFIX).filter(|group| !access.has_group(group));
             let unclaimed = |group| format!("the group `{group}` is empty; anyone who is added to it gets this rule");
             let command = settings(limit).append_to(CliCommand::new("limit set").arg(&subject));
+            let mut cleared = settings(limit).cleared(old.as_ref());
+            cleared.retain(|setting| *setting != "unlimited" && !limit.is_unlimited());
+            let command = command.clearing(&cleared);
             Plan::put(old.is_some(), &name, settings(limit).diff(old.as_ref()), command)
                 .warn(WarningCode::Unclaimed, empty.map(unclaimed))
                 .warn(WarningCode::NoEffect, warnings(access, &subject, &limit))
@@ -45,7 +50,9 @@ impl Mutation for SetRateLimitRequest {
             let hint = "run `cluster-cli limit list`; an account can also get its limits from a group or the default";
             return Err(Error::new(ErrorKind::UnknownTarget, format!("there is no rate limit for `{subject}`"), hint));
         };
-        Ok(plan.proposing(Command::Auth(AuthChange::Identity(IdentityChange::SetRateLimit { subject, limit }))))
+        let response = SetRateLimitResponse { limit: limit.map(|it| to_message(&subject, it)), ..Default::default() };
+        let command = Command::Auth(AuthChange::Identity(IdentityChange::SetRateLimit { subject, limit }));
+        Ok(plan.proposing(command).returning(response))
     }
 }
 

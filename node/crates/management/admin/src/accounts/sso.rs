@@ -9,6 +9,7 @@ use auth::sso::{CALLBACK_PATH, Settings, check_issuer, sealing_context};
 use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::text::is_unprintable;
+use policy::omitted::{Keep as _, contains, drop_if};
 use state::command::{AuthChange, IdentityChange, SsoLink};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows;
@@ -61,9 +62,9 @@ async fn add(
     services: &Services,
     verifier: &OidcVerifier,
     origin: Origin,
-    request: AddSsoIssuerRequest,
+    mut request: AddSsoIssuerRequest,
 ) -> Result<ChangeSsoResponse, Error> {
-    let (name, mut row, settings) = parse_issuer(&request)?;
+    let name = request.issuer.as_ref().map(|issuer| issuer.name.clone()).unwrap_or_default();
     let sealer = services.metadata.sealer().ok_or_else(|| {
         Error::precondition("single sign-on needs a cluster with mTLS", "create a cluster without peer.insecure")
     })?;
@@ -73,6 +74,11 @@ async fn add(
         let message = format!("the identity provider `{name}` already exists");
         return Err(Error::precondition(message, "add --replace to replace it"));
     }
+    if let Some(before) = before {
+        let secret = sealer.open(&sealing_context(&name), &before.sealed_secret);
+        keep_omitted(&mut request, before, secret.as_ref().map(|secret| secret.as_slice()))?;
+    }
+    let (mut row, settings) = parse_issuer(&request)?;
     row.changed = before.map(|before| before.changed).unwrap_or_default();
     if !settings.ca_pem.is_empty() {
         tls::Client::trusting(settings.ca_pem.as_bytes(), tls::Protocol::Http1)
@@ -83,14 +89,34 @@ async fn add(
         let sealed = sealer.seal(&sealing_context(&name), request.client_secret.as_bytes());
         row.sealed_secret =
             sealed.ok_or_else(|| Error::unavailable("the cluster's keys are being rotated", "retry"))?;
-    } else if before.is_some_and(|before| !before.sealed_secret.is_empty()) {
-        warnings.push("the client secret was removed; to keep it, repeat this with --client-secret-file".to_owned());
     }
     warnings.extend(check_issuer(verifier, &row, &settings).await);
     let change = AuthChange::Identity(IdentityChange::SetIssuer { name, issuer: row });
     let (revision, unapplied) = revocation::change_auth(services, origin, change).await?;
     let redirect_uris = registry_urls(services)?.iter().map(|url| format!("{url}{CALLBACK_PATH}")).collect();
     Ok(ChangeSsoResponse { revision, warnings, redirect_uris, unapplied })
+}
+
+/// Fills in the settings that the request keeps. `secret` is the stored client secret, if it can be decrypted.
+fn keep_omitted(
+    request: &mut AddSsoIssuerRequest,
+    before: &rows::SsoIssuer,
+    secret: Option<&[u8]>,
+) -> Result<(), Error> {
+    let mut names = request.keep.clone();
+    let issuer = request.issuer.get_or_insert_default();
+    issuer.keep(&to_message(&issuer.name, before), &names);
+    let is_new = issuer.url != before.url;
+    // Anyone at one provider does not mean anyone at another.
+    request.allow_anyone |= !is_new && contains(&names, "claim") && issuer.required_claims.is_empty();
+    drop_if(is_new, &mut names, AddSsoIssuerRequest::NAMES);
+    if secret.is_none() && !before.sealed_secret.is_empty() && contains(&names, "client-secret-file") {
+        return Err(Error::invalid("the stored client secret cannot be decrypted", "pass --client-secret-file"));
+    }
+    let client_secret = String::from_utf8_lossy(secret.unwrap_or_default()).into_owned();
+    let ca_pem = Settings::decode(before).unwrap_or_default().ca_pem;
+    request.keep(&AddSsoIssuerRequest { client_secret, ca_pem, ..AddSsoIssuerRequest::default() }, &names);
+    Ok(())
 }
 
 fn check_text(what: &str, text: &str) -> Result<(), Error> {
@@ -100,7 +126,7 @@ fn check_text(what: &str, text: &str) -> Result<(), Error> {
     Err(Error::invalid(format!("{what} must be 1 to {TEXT_BYTES_MAX} bytes of printable text"), "check the value"))
 }
 
-fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssuer, Settings), Error> {
+fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(rows::SsoIssuer, Settings), Error> {
     let issuer = request.issuer.clone().unwrap_or_default();
     let SsoIssuer { url, group_mappings, required_claims: claims, scopes, login_ttl_ms, robot_grace_ms, .. } = issuer;
     for (what, text) in [("the URL", &url), ("the label", &issuer.label), ("the client id", &issuer.client_id)] {
@@ -144,7 +170,7 @@ fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssue
     let group_mappings = group_mappings.into_iter().map(|mapping| (mapping.claim_value, mapping.group)).collect();
     let row =
         rows::SsoIssuer { url, settings: settings.encode(), group_mappings, robot_grace_ms, ..Default::default() };
-    Ok((issuer.name, row, settings))
+    Ok((row, settings))
 }
 
 /// The URLs under which clients reach the cluster: those of its members, and its DNS names on the same ports.
@@ -167,34 +193,43 @@ fn describe_login(rows::SsoAttempt { at_ms, subject, refusal, claims }: rows::Ss
     SsoLogin { at_ms, subject, refusal, claims, other_claims: others.into_iter().map(|claim| claim.name).collect() }
 }
 
+/// The settings of an identity provider.
+fn to_message(name: &str, row: &rows::SsoIssuer) -> SsoIssuer {
+    let settings = Settings::decode(row).unwrap_or_default();
+    let claims = settings
+        .required_claims
+        .iter()
+        .flat_map(|(name, values)| values.iter().map(|value| SsoClaim { name: name.clone(), value: value.clone() }));
+    let mappings = row.group_mappings.iter().cloned();
+    SsoIssuer {
+        name: name.to_owned(),
+        url: row.url.clone(),
+        required_claims: claims.collect(),
+        group_mappings: mappings.map(|(claim_value, group)| SsoGroupMapping { claim_value, group }).collect(),
+        label: settings.label,
+        client_id: settings.client_id,
+        username_claim: settings.username_claim,
+        groups_claim: settings.groups_claim,
+        scopes: settings.scopes,
+        exact_scopes: settings.has_exact_scopes,
+        login_ttl_ms: settings.login_ttl_ms,
+        robot_grace_ms: row.robot_grace_ms,
+        has_client_secret: !row.sealed_secret.is_empty(),
+        has_private_ca: !settings.ca_pem.is_empty(),
+        ..SsoIssuer::default()
+    }
+}
+
 pub fn show(services: &Services) -> Result<ListSsoIssuersResponse, Error> {
     let view = services.metadata.local_view()?;
     let access = services.metadata.access()?;
     let accounts = access.principals();
     let describe = |(name, row): (&String, &rows::SsoIssuer)| -> Result<SsoIssuer, Error> {
-        let settings = Settings::decode(row).unwrap_or_default();
-        let claims = settings.required_claims.iter().flat_map(|(name, values)| {
-            values.iter().map(|value| SsoClaim { name: name.clone(), value: value.clone() })
-        });
-        let mappings = row.group_mappings.iter().cloned();
+        let users = accounts.iter().filter(|user| user.sso.as_ref().is_some_and(|sso| sso.url == row.url));
         Ok(SsoIssuer {
-            name: name.clone(),
-            url: row.url.clone(),
-            required_claims: claims.collect(),
-            group_mappings: mappings.map(|(claim_value, group)| SsoGroupMapping { claim_value, group }).collect(),
-            label: settings.label,
-            client_id: settings.client_id,
-            username_claim: settings.username_claim,
-            groups_claim: settings.groups_claim,
-            scopes: settings.scopes,
-            exact_scopes: settings.has_exact_scopes,
-            login_ttl_ms: settings.login_ttl_ms,
-            robot_grace_ms: row.robot_grace_ms,
-            has_client_secret: !row.sealed_secret.is_empty(),
-            has_private_ca: !settings.ca_pem.is_empty(),
-            users: accounts.iter().filter(|user| user.sso.as_ref().is_some_and(|sso| sso.url == row.url)).count()
-                as u64,
+            users: users.count() as u64,
             recent_logins: view.sso_attempts(name)?.into_iter().map(describe_login).collect(),
+            ..to_message(name, row)
         })
     };
     Ok(ListSsoIssuersResponse { issuers: access.issuers.iter().map(describe).collect::<Result<_, _>>()? })

@@ -107,7 +107,7 @@ fn complete(
     let before = before.and_then(|hook| hook.settings);
     let settings = add.settings.get_or_insert_default();
     let defaults = default_kinds(settings.format.parse().map_err(invalid_argument)?, !settings.region.is_empty());
-    // The CLI spells the defaults out.
+    // `apply` spells the defaults out.
     if settings.kinds.is_empty() || settings.kinds.iter().map(String::as_str).eq(defaults.iter().map(|it| it.name())) {
         let kinds = defaults.into_iter().filter(|kind| !add.for_team || is_repository_kind(*kind));
         settings.kinds = kinds.map(|kind| kind.name().to_owned()).collect();
@@ -160,12 +160,15 @@ fn describe_empty_filter(settings: &WebhookSettings) -> Option<&'static str> {
 }
 
 fn describe_settings(context: &Context, name: &str, given: &AddWebhook) -> Result<Plan, Error> {
-    let (AddWebhook { url, headers, authorities, settings, replace, for_team }, before) =
+    let (AddWebhook { url, headers, authorities, settings, replace, for_team, .. }, before) =
         complete(context, name, given.clone())?;
     let mut settings = settings.unwrap_or_default();
     let warning = describe_empty_filter(&settings);
     let mut details = options(&settings).diff(before.as_ref().map(options).as_ref());
     let encrypted = context.services().events.compare_destination(name, &url, &headers, &authorities)?;
+    let mut cleared = Vec::new();
+    cleared.extend((headers.is_empty() && encrypted.contains(&"headers")).then_some("header"));
+    cleared.extend((authorities.is_empty() && encrypted.contains(&"ca_file")).then_some("ca-file"));
     details.extend(encrypted.into_iter().map(|part| {
         if (part == "headers" && headers.is_empty()) || (part == "ca_file" && authorities.is_empty()) {
             Detail::Difference { setting: part, before: "set".to_owned(), after: "not set".to_owned() }
@@ -177,11 +180,13 @@ fn describe_settings(context: &Context, name: &str, given: &AddWebhook) -> Resul
         // The command has the same defaults.
         settings = given.settings.clone().unwrap_or_default();
     }
+    cleared.extend(options(&settings).cleared(before.as_ref().map(options).as_ref()));
     let command = options(&settings)
         .append_to(command("create", name).flag_if(!url.is_empty(), "\"$WEBHOOK_URL\""))
         .flag_if(!headers.is_empty(), "--header @headers.txt")
         .flag_if(!authorities.is_empty(), "--ca-file ca.pem")
-        .flag_if(before.is_some(), "--replace");
+        .flag_if(before.is_some(), "--replace")
+        .clearing(&cleared);
     if url.is_empty() && (before.is_none() || !headers.is_empty() || !authorities.is_empty()) {
         return Err(Error::invalid("a new webhook, new headers and a new CA bundle need the URL", "give the URL"));
     }
@@ -227,7 +232,7 @@ fn describe_action(context: &Context, name: &str, change: &Change) -> Result<Pla
 }
 
 fn new_webhook(services: &Services, add: AddWebhook) -> Result<NewWebhook, Error> {
-    let AddWebhook { url, headers, authorities: ca_bundle, settings, replace, for_team } = add;
+    let AddWebhook { url, headers, authorities: ca_bundle, settings, replace, for_team, .. } = add;
     let WebhookSettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill } =
         settings.unwrap_or_default();
     let header = |line: &String| line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()));

@@ -154,7 +154,9 @@ impl GrantName {
     async fn set(self, context: &Context, actions: Actions, tags: Vec<String>) -> Result<Change, Error> {
         let GrantName { prefix, grantee } = self;
         PREFIX.check(&prefix).and(GRANTEE.check(&grantee))?;
-        context.run(&SetGrantRequest { prefix, grantee, actions: Some(actions_to_api(actions)), tags }).await
+        context
+            .run(&SetGrantRequest { prefix, grantee, actions: Some(actions_to_api(actions)), tags, keep: Vec::new() })
+            .await
     }
 }
 

@@ -107,11 +107,11 @@ pub async fn get(context: &Context, RateLimitName { subject }: RateLimitName) ->
 #[boxed]
 pub async fn put(context: &Context, PutRateLimit { subject, limits }: PutRateLimit) -> Result<Change, Error> {
     SUBJECT.check(&subject)?;
-    context.run(&policy::rate_limits::request(&subject, Some(limits.into()))).await
+    Ok(context.run(&policy::rate_limits::request(&subject, Some(limits.into()))).await?.map(drop))
 }
 
 #[boxed]
 pub async fn delete(context: &Context, RateLimitName { subject }: RateLimitName) -> Result<Change, Error> {
     SUBJECT.check(&subject)?;
-    context.run(&policy::rate_limits::request(&subject, None)).await
+    Ok(context.run(&policy::rate_limits::request(&subject, None)).await?.map(drop))
 }

@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
 use state::access::{Inactivity, covers};
+use state::command::NO_EXPIRY;
 use state::rows::Principal;
 
 use self::first_grant::FirstGrant;
@@ -46,6 +47,8 @@ pub struct Robot {
     pub issuer_withdrawn: bool,
     /// 0 once the robot has expired. Null if it never expires.
     pub expires_in_ms: Option<u64>,
+    /// The lifetime that the robot was last given. Null if it never expires, or that is not known.
+    pub lifetime_ms: Option<u64>,
     /// When the robot last logged in, to within about ten minutes. Null if no login is recorded.
     pub last_used_ms: Option<u64>,
     /// Set while the overlap of a renewal lasts.
@@ -124,7 +127,7 @@ pub struct PutRobot {
 pub struct RenewRobot {
     #[schemars(pattern(ROBOT.pattern), length(max = REPOSITORY_NAME_BYTES_MAX))]
     pub robot: String,
-    /// The lifetime from now on: by default 365 days, or 90 for a user's robot.
+    /// The lifetime from now on: by default the robot's `lifetime_ms`, or else as for a new robot.
     #[schemars(range(min = TTL_MS_MIN))]
     pub ttl_ms: Option<u64>,
     /// How long the current secret keeps working. By default, it stops immediately.
@@ -145,6 +148,7 @@ fn describe(context: &Context, robot: &Principal) -> Result<Robot, Error> {
         federation: Federation::of(robot),
         issuer_withdrawn: matches!(inactivity, Some(Inactivity::IssuerNotApproved)),
         expires_in_ms: robot.expires_ms.map(|end| end.saturating_sub(now_ms)),
+        lifetime_ms: context.view().robot_lifetime_ms(&robot.name)?.filter(|_| robot.expires_ms.is_some()),
         last_used_ms,
         previous_secret,
         changed_by: robot.actor.clone(),
@@ -260,7 +264,10 @@ pub async fn renew(context: &Context, input: RenewRobot) -> Result<Change<RobotL
         ..Default::default()
     };
     let mut write = context.begin(&request).await?;
-    let federation = Federation::of(find(&write, &robot)?);
+    let stored = find(&write, &robot)?;
+    let kept_ms = if stored.expires_ms.is_some() { write.view().robot_lifetime_ms(&robot)? } else { Some(NO_EXPIRY) };
+    let request = SetPrincipalRequest { ttl_ms: ttl_ms.or(kept_ms).or(request.ttl_ms), ..request };
+    let federation = Federation::of(stored);
     let (secret, hash) = federation.is_none().then(new_robot_secret).unzip();
     let change = write.run(&SetPrincipalRequest { kept: hash.unwrap_or_default(), ..request }).await?;
     Ok(change.map(|_| robot_login(context, &robot, secret, federation)))

@@ -12,6 +12,7 @@ use state::Resource;
 
 pub use self::model::{Delivery, Webhook, WebhookSettings};
 use crate::activity::webhooks::belongs_to_operators;
+use crate::omitted::Partial;
 use crate::syntax::{EVENT, REPOSITORY};
 use crate::types::change_webhook_request::Change as Action;
 use crate::types::{AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents};
@@ -40,6 +41,9 @@ pub struct PutWebhook {
     /// Set by a namespace's page in the console, where operators also create webhooks for the team.
     #[serde(skip)]
     pub for_team: bool,
+    /// Set by the console, whose form does not show all settings.
+    #[serde(skip)]
+    pub keep: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
@@ -112,16 +116,17 @@ pub async fn deliveries(context: &Context, WebhookName { webhook }: WebhookName)
 
 #[boxed]
 pub async fn put(context: &Context, input: PutWebhook) -> Result<Change<Secret>, Error> {
-    let PutWebhook { webhook, url, headers, ca_bundle: authorities, settings, for_team } = input;
+    let PutWebhook { webhook, url, headers, ca_bundle: authorities, settings, for_team, keep } = input;
     let headers = headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
     let settings = Some(settings.into());
-    let add = AddWebhook { url: url.unwrap_or_default(), headers, authorities, settings, replace: true, for_team };
+    let add =
+        AddWebhook { url: url.unwrap_or_default(), headers, authorities, settings, replace: true, for_team, keep };
     Ok(act(context, &webhook, Action::Add(add)).await?.map(to_secret))
 }
 
 async fn act(context: &Context, name: &str, action: Action) -> Result<Change<ChangeWebhookResponse>, Error> {
     REPOSITORY.check(name)?;
-    context.run(&ChangeWebhookRequest { name: name.to_owned(), change: Some(action) }).await
+    context.run(&Partial(ChangeWebhookRequest { name: name.to_owned(), change: Some(action) })).await
 }
 
 fn to_secret(response: ChangeWebhookResponse) -> Secret {

@@ -5,6 +5,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 
 use crate::images::trash::Scope;
+use crate::omitted::Partial;
 use crate::{Change, Context, Error, types};
 
 /// Takes an encoded request. Returns the encoded response without its field `change`, and that field.
@@ -66,29 +67,37 @@ changes! {
     SetPrincipal(SetPrincipalRequest) => types::SetPrincipalResponse { revision, ..result };
     SetUserDisabled(SetUserDisabledRequest) => types::SetUserDisabledResponse { revision };
     RemovePrincipal(RemovePrincipalRequest) => types::RemovePrincipalResponse { revision };
-    SetGrant(SetGrantRequest) => types::SetGrantResponse { revision, warnings };
+    SetGrant(SetGrantRequest), as Partial(request) => types::SetGrantResponse { revision, warnings };
     SetGroup(SetGroupRequest) => types::SetGroupResponse { revision, warnings };
     SetRole(SetRoleRequest) => types::SetRoleResponse { revision };
     ApproveIssuer(ApproveIssuerRequest) => types::ApproveIssuerResponse { revision, warnings };
-    SetRateLimit(SetRateLimitRequest) => types::SetRateLimitResponse { revision, warnings };
-    SetSigner(SetSignerRequest), dry if request.dry_run => types::SetSignerResponse { revision, warnings, ..result };
-    SetGate(SetGateRequest), dry if request.dry_run => types::SetGateResponse { revision, warnings, ..result };
+    SetRateLimit(SetRateLimitRequest), as Partial(request)
+        => types::SetRateLimitResponse { revision, warnings, ..result };
+    SetSigner(SetSignerRequest), dry if request.dry_run, as Partial(request)
+        => types::SetSignerResponse { revision, warnings, ..result };
+    SetGate(SetGateRequest), dry if request.dry_run, as Partial(request)
+        => types::SetGateResponse { revision, warnings, ..result };
     SetGateOverride(SetGateOverrideRequest) => types::SetGateOverrideResponse { revision, warnings };
     SetBlock(SetBlockRequest), dry if request.dry_run => types::SetBlockResponse { revision, warnings, ..result };
     ReportDeployments(ReportDeploymentsRequest), dry if request.dry_run
         => types::ReportDeploymentsResponse { revision, warnings, ..result };
     RemoveReporter(RemoveReporterRequest) => types::RemoveReporterResponse { revision, ..result };
-    SetScanDatabase(SetScanDatabaseRequest) => types::SetScanDatabaseResponse { revision, warnings };
+    SetScanDatabase(SetScanDatabaseRequest), as Partial(request)
+        => types::SetScanDatabaseResponse { revision, warnings };
     RetryScans(RetryScansRequest) => types::RetryScansResponse { revision, ..result };
     CreateNamespace(CreateNamespaceRequest) => types::ChangeNamespaceResponse { revision };
     RemoveNamespace(RemoveNamespaceRequest) => types::ChangeNamespaceResponse { revision };
     RemoveSite(RemoveSiteRequest) => types::RemoveSiteResponse { revision, ..result };
-    ChangeWebhook(ChangeWebhookRequest) => types::ChangeWebhookResponse { revision, ..result };
-    AddUpstream(AddUpstreamRequest) => types::ChangeRemoteResponse { revision, warnings };
+    ChangeWebhook(ChangeWebhookRequest), as Partial(request)
+        => types::ChangeWebhookResponse { revision, ..result };
+    AddUpstream(AddUpstreamRequest), as Partial(request)
+        => types::ChangeRemoteResponse { revision, warnings };
     RemoveUpstream(RemoveUpstreamRequest) => types::ChangeRemoteResponse { revision, warnings };
     WarmUpstream(WarmUpstreamRequest) => result;
-    StartImport(StartImportRequest) => types::ChangeRemoteResponse { revision, warnings };
+    StartImport(StartImportRequest), as Partial(request)
+        => types::ChangeRemoteResponse { revision, warnings };
     ChangeImport(ChangeImportRequest) => types::ChangeRemoteResponse { revision, warnings };
-    AddMirror(AddMirrorRequest) => types::ChangeRemoteResponse { revision, warnings };
+    AddMirror(AddMirrorRequest), as Partial(request)
+        => types::ChangeRemoteResponse { revision, warnings };
     ChangeMirror(ChangeMirrorRequest) => types::ChangeRemoteResponse { revision, warnings };
 }

@@ -123,6 +123,13 @@ pub enum Detail {
     Effect(String),
 }
 
+impl Detail {
+    /// The setting that differs.
+    pub(crate) fn setting(&self) -> Option<&'static str> {
+        if let Detail::Difference { setting, .. } = self { Some(setting) } else { None }
+    }
+}
+
 #[derive(Clone, Debug, Display)]
 #[display("{text}")]
 pub struct Warning {

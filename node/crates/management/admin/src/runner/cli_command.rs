@@ -42,6 +42,10 @@ impl CliCommand {
         values.into_iter().fold(self, |command, value| command.option(name, value))
     }
 
+    pub fn clearing(self, settings: &[&str]) -> CliCommand {
+        if settings.is_empty() { self } else { self.option("--clear", settings.join(",")) }
+    }
+
     /// Runs `next` if this command succeeds.
     pub fn and(self, next: CliCommand) -> CliCommand {
         CliCommand(format!("{self} && {next}"))

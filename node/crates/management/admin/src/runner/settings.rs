@@ -57,6 +57,12 @@ impl Settings {
         differences
     }
 
+    /// The options that a command must clear, because it would otherwise keep their values from `before`.
+    pub(crate) fn cleared(&self, before: Option<&Settings>) -> Vec<&'static str> {
+        let was_set = |name: &str| before.is_some_and(|before| !before.values(name).is_empty());
+        self.0.iter().filter(|(name, values, _)| values.is_empty() && was_set(name)).map(|(name, ..)| *name).collect()
+    }
+
     pub(crate) fn append_to(&self, command: CliCommand) -> CliCommand {
         self.0.iter().fold(command, |command, (name, values, spelling)| match spelling {
             Spelling::WithValue => command.options(&format!("--{name}"), values),

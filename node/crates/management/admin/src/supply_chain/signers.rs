@@ -115,7 +115,7 @@ impl Mutation<SetSignerResponse> for SetSignerRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan<SetSignerResponse>, Error> {
-        let SetSignerRequest { name, trust, replace, remove, dry_run: _ } = self.clone();
+        let SetSignerRequest { name, trust, replace, remove, .. } = self.clone();
         if !is_operator_name(&name) {
             return Err(Error::invalid("the signer's name is invalid", "use up to 64 letters, digits and . _ - @"));
         }
@@ -131,7 +131,9 @@ impl Mutation<SetSignerResponse> for SetSignerRequest {
         let mut plan = match &trust {
             Some(new) => {
                 let differences = settings(new).diff(old.as_ref().map(settings).as_ref());
-                let command = add_command(&name, new).flag_if(is_replaced, "--replace");
+                let mut cleared = settings(new).cleared(old.as_ref().map(settings).as_ref());
+                cleared.retain(|setting| *setting == "trusted-root");
+                let command = add_command(&name, new).flag_if(is_replaced, "--replace").clearing(&cleared);
                 Plan::put(old.is_some(), &subject, differences, command)
             }
             None => Plan::new(Action::Remove, subject, CliCommand::new("signer remove").arg(&name)),
@@ -141,7 +143,8 @@ impl Mutation<SetSignerResponse> for SetSignerRequest {
             let effects = context.blocking(move |context| effects(context.view(), &name, remove)).await?;
             plan = plan.warn(WarningCode::Gate, effects);
         }
-        let response = SetSignerResponse { fingerprint, ..Default::default() };
+        let SignerTrust { issuer, identity, .. } = trust.clone().map(to_message).unwrap_or_default();
+        let response = SetSignerResponse { fingerprint, issuer, identity, ..Default::default() };
         Ok(plan.proposing(Command::Gate(GateChange::SetSigner { name, trust })).returning(response))
     }
 }

@@ -4,6 +4,7 @@ use api::resources::robots::{self, Federation, PutRobot, RenewRobot, Robot, Robo
 use api::{Access, Error, Operation, Resource};
 use domain::RepositoryName;
 use domain::role::team_name;
+use domain::units::exact_duration;
 use maud::{Html, html};
 
 use super::{grants, groups, input, issuers, parts};
@@ -175,20 +176,22 @@ fn credentials(RobotLogin { secret, docker_login, pull_secret, audience }: &Robo
 }
 
 async fn change_form(request: PageRequest) -> Result<Form, Error> {
-    let Robot { name, namespace, groups, federation, .. } = get(&request, request.get("name")).await?;
+    let Robot { name, namespace, groups, federation, lifetime_ms, .. } = get(&request, request.get("name")).await?;
     let (nav, back_url) = (parts::robot_home(&request, namespace.as_deref()).0, parts::named(parts::ROBOT, &name));
     let form = |title: &str, submit_label: &str| {
         Form::new(nav, format!("{title} {name}"), submit_label, &back_url).edits(Resource::Principal(name.clone()))
     };
+    let lifetime = Field::text("ttl", "Expires after").values(lifetime_ms.map(exact_duration));
+    let lifetime = lifetime.placeholder("As before").help("Such as `12h`, `90d` or `365d`.");
     Ok(match request.path.as_str() {
         EDIT => {
             request.api.authorize(Operation::SetPrincipal)?;
             form("Groups of", "Save groups").field(groups::membership_field(&groups))
         }
-        RENEW if federation.is_some() => form("Renew", "Renew robot").field(lifetime_field()),
+        RENEW if federation.is_some() => form("Renew", "Renew robot").field(lifetime),
         RENEW => form("Renew", "Renew robot")
             .intro("Issues a new secret. Without an overlap, the current one stops working immediately.")
-            .field(lifetime_field())
+            .field(lifetime)
             .field(Field::text("overlap", "Overlap").help("How long the current secret keeps working, such as `24h`."))
             .destructive(&name),
         _ => form("Delete robot", "Delete robot").intro("Also deletes its grants. Its images stay.").destructive(&name),

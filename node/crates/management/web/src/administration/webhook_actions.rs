@@ -57,11 +57,13 @@ fn new_form(request: &PageRequest, namespace: Option<&str>) -> Result<Form, Erro
 }
 
 fn edit_form(hook: &Webhook) -> Form {
-    let help = "Leave this empty to keep the URL, the headers and the CA bundle. A new URL replaces all three.";
+    let help = "An empty URL, header list or CA bundle keeps the stored one. A new URL drops the other two.";
     let (nav, _) = home(hook.namespace.as_deref());
     Form::new(nav, format!("Edit webhook {}", hook.name), "Save webhook", parts::named(parts::WEBHOOK, &hook.name))
         .edits(Resource::Webhook(hook.name.clone()))
         .field(Field::text("url", "URL").placeholder(&format!("{}/…", hook.receiver)).help(help))
+        .field(Field::checkbox("clear_headers", "Remove the stored headers", false).half())
+        .field(Field::checkbox("clear_ca", "Remove the stored CA bundle", false).half())
 }
 
 /// The webhook of the request, if the viewer may change it.
@@ -129,7 +131,10 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     let (headers, ca_bundle) = (input::pairs(&request, "headers", ':')?, request.get("ca_bundle").to_owned());
     let next_url = parts::named(parts::WEBHOOK, &webhook);
     let for_team = request.is_checked("namespace");
-    let input = PutWebhook { webhook, url: request.optional("url"), headers, ca_bundle, settings, for_team };
+    let mut keep = Vec::new();
+    keep.extend((headers.is_empty() && !request.is_checked("clear_headers")).then(|| "header".to_owned()));
+    keep.extend((ca_bundle.is_empty() && !request.is_checked("clear_ca")).then(|| "ca-file".to_owned()));
+    let input = PutWebhook { webhook, url: request.optional("url"), headers, ca_bundle, settings, for_team, keep };
     let mut change = webhooks::put(&request.api, input).await?;
     let note =
         "To run the command, put the URL in WEBHOOK_URL, and any headers and CA bundle in the files that it names";

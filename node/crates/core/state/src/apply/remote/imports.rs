@@ -9,6 +9,7 @@ use domain::{RepositoryName, Revision};
 use super::{NAME_BYTES_MAX, PROGRESS_BYTES_MAX, check_fence, check_prefix, check_unchanged, require};
 use crate::apply::{ApplyContext, ApplyError, check_limit};
 use crate::command::{ImportReport, WorkerChange};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::{LimitKind, RemoteRefusal};
 use crate::rows::{EventData, ImportJob, ImportPhase, NameMap, RemoteKind};
 use crate::table::Error;
@@ -61,6 +62,12 @@ impl ApplyContext<'_> {
         }
         check_unchanged(RemoteKind::Import, before.as_ref().map(|job| job.changed), requested.changed)?;
         self.state.set(named(Space::RestoringImports, &name), is_restoring.then_some(&Marker))?;
+        // A new source has not proved that it has the bytes which the old one supplied.
+        if let Some(job) = before.as_ref().filter(|job| job.remote.url != remote.url)
+            && self.meta.format_level >= SAFE_DEFAULTS_LEVEL
+        {
+            self.discard_records(job.created, &[Section::Blobs as u8])?;
+        }
         let (changed, claim, created_at_ms) = (self.index, self.revoked_claim(), self.proposal.wall_ms);
         let before = before.unwrap_or(ImportJob {
             created: changed,

@@ -198,6 +198,10 @@ pub(crate) enum Space {
     RobotUses = 0x86,
     /// `issuer` → the claims of its recent logins.
     SsoAttempts = 0x87,
+    /// `hash` → empty. Present once a robot has lost that secret.
+    RetiredSecrets = 0x88,
+    /// `robot` → the lifetime that it was last given, in milliseconds.
+    RobotLifetimes = 0x89,
     /// `name` → upstream.
     Upstreams = 0x90,
     /// `name` → import job.

@@ -58,7 +58,13 @@ fn check_imports(rows: &Rows<'_>) {
         let job = jobs.values().find(|job| job.created == parse_key::<Revision>(key, 1).unwrap());
         let is_needed = job.is_some_and(|job| job.phase != ImportPhase::Finished || is_problem(job, key));
         let is_queued = cleanup.iter().any(|(task, _)| key[1..].starts_with(&task[1..]));
-        assert_ne!(is_needed, is_queued, "an import's record must be either needed or queued for deletion");
+        let is_of_earlier_source =
+            is_queued && job.is_some_and(|job| key.starts_with(&Section::Blobs.key(job.created).build()));
+        assert_ne!(
+            is_needed && !is_of_earlier_source,
+            is_queued,
+            "an import's record must be either needed or queued for deletion"
+        );
     }
 }
 

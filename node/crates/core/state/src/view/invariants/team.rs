@@ -24,7 +24,8 @@ pub(super) fn check(rows: &Rows<'_>) {
         assert!(robot.groups.is_empty(), "team robot {name} is in an operator's group");
         assert!(!rows.0.contains_key(&named(Space::Roles, name)).unwrap(), "team robot {name} has a role");
     }
-    for name in [Space::PreviousSecrets, Space::RobotUses].into_iter().flat_map(|space| rows.keys::<String>(space)) {
+    let of_robots = [Space::PreviousSecrets, Space::RobotUses, Space::RobotLifetimes];
+    for name in of_robots.into_iter().flat_map(|space| rows.keys::<String>(space)) {
         assert!(accounts.contains_key(&name), "a row of the deleted robot {name} remains");
     }
     for name in rows.keys::<String>(Space::DisabledUsers) {

@@ -69,7 +69,8 @@ impl Mutation for SetGrantRequest {
                 if grant.actions == Actions::ALL { "admin".to_owned() } else { grant.actions.names().join(",") };
             let command = CliCommand::new("grant").arg(&grantee).flag(&permissions).prefix(&prefix);
             let differences = settings(&grant).diff(old.map(settings).as_ref());
-            Plan::put(old.is_some(), &subject, differences, command.options("--tags", &grant.tags))
+            let cleared = settings(&grant).cleared(old.map(settings).as_ref());
+            Plan::put(old.is_some(), &subject, differences, command.options("--tags", &grant.tags).clearing(&cleared))
         };
         if plan.change.changed || context.intent.always_commit {
             validate(context, &grantee, &grant)?;

@@ -106,10 +106,25 @@ fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrinci
         _ => {}
     }
     check_identity(access, &name, credential.as_deref(), is_new)?;
+    credential.iter().try_for_each(|credential| check_secret_is_new(context, &name, credential))?;
     // A team robot is in no group of the operators, so an empty list changes nothing.
     let groups = groups.filter(|groups| !is_team_robot || !groups.names.is_empty());
     let groups = groups.map(|groups| groups.names.into_iter().collect());
     Ok(SetPrincipal { name, credential, groups, ttl_ms, overlap_ms })
+}
+
+/// A settings file may still name a secret that was replaced because it had leaked.
+fn check_secret_is_new(context: &Context, name: &str, credential: &str) -> Result<(), Error> {
+    let account = context.access().account(name);
+    let previous = account.and_then(|account| account.previous_secret.as_ref());
+    let is_old = previous.is_some_and(|previous| previous.credential == credential)
+        || context.view().is_secret_retired(credential)?;
+    if is_old && account.is_none_or(|account| account.credential != credential) {
+        let message = format!("the secret for `{name}` was replaced or removed earlier, and cannot be used again");
+        let hint = "put the robot's current secret or a new one where `secret_env` or `secret_file` points, or remove that key";
+        return Err(Error::precondition(message, hint));
+    }
+    Ok(())
 }
 
 /// Refuses a name that could pass for the cluster itself, and a secret that would turn a user into a robot or the
@@ -192,9 +207,11 @@ fn describe_robot(context: &Context, request: &SetPrincipalRequest, groups: &BTr
     let left_ms = ttl_ms.or(context.access().remaining_ms(before));
     let renew = login.append_to(CliCommand::new("robot renew").arg(name).options("--ttl", lifetime(left_ms)));
     let old = login_settings(&before.credential).with("group", &before.groups);
+    let mut cleared = login.cleared(Some(&old));
+    cleared.retain(|setting| *setting != "claim");
     let mut details = login.with("group", groups).diff(Some(&old));
     let overlap = (request.overlap_ms > 0).then(|| exact_duration(request.overlap_ms));
-    let renew = renew.options("--overlap", &overlap);
+    let renew = renew.options("--overlap", &overlap).clearing(&cleared);
     if let Some(period) = overlap.filter(|_| has_secret_to_keep(context.access(), request)) {
         details.push(Detail::Effect(format!("The current secret keeps working for {period}")));
     } else if kept.starts_with(ROBOT_HASH_PREFIX) {

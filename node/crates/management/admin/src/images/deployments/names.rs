@@ -68,7 +68,7 @@ impl<'a> Resolver<'a> {
     }
 
     fn cached(&self, host: &str, name: &str) -> Option<String> {
-        self.caches.by_ns(host).map(|cache| cache.local_name(name))
+        self.caches.by_ns(host).map(|cache| cache.local_name_at(host, name))
     }
 
     fn exists(&self, name: &str) -> Result<bool, Error> {

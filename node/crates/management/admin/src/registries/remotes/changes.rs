@@ -58,9 +58,13 @@ pub(super) fn put(
         details.push(Detail::Value("connection", "changed".to_owned()));
     }
     let stored = before.as_ref().and_then(|_| stored::read(context.services(), context.view(), kind, name));
-    details.extend(dropped_options(connection, stored));
+    let dropped = dropped_options(connection, stored);
+    let mut cleared = settings.cleared(before.as_ref());
+    cleared.extend(dropped.iter().filter_map(Detail::setting));
+    details.extend(dropped);
     let access = connection.as_ref().map(connection_options).unwrap_or_default();
     let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
+    let command = command.clearing(&cleared);
     let unchecked = connection.as_ref().filter(|_| !context.intent.skip_password_warning);
     let doubt = unchecked.and_then(|given| secret_warning(&given.password));
     Plan::put(before.is_some(), &format!("the {kind} {name}"), details, command)

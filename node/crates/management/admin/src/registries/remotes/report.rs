@@ -25,8 +25,12 @@ pub fn add_peer(upstreams: &mut [UpstreamStatus], peer: &NodeStatusResponse) {
 
 /// Each node reports its own contact with the upstreams. The leader also reports imports and mirrors.
 pub(crate) fn fill_node(status: &mut NodeStatusResponse, services: &Services, view: &View) {
+    let rejected = services.cache.remotes().rejected_logins(view).unwrap_or_default();
+    status.problems.extend(rejected.iter().map(|(kind, name)| describe_rejected_login(*kind, name)));
     for upstream in services.cache.statuses(view, None).unwrap_or_default() {
-        status.warnings.extend(upstream_warning(&upstream, runtime::clock::wall_ms()));
+        if !rejected.iter().any(|(kind, name)| *kind == RemoteKind::Upstream && *name == upstream.name) {
+            status.warnings.extend(upstream_warning(&upstream, runtime::clock::wall_ms()));
+        }
         status.upstreams.push(UpstreamStatus { remote: None, settings: None, ..upstream });
     }
     status.exports = services.exports.activity().runs;
@@ -74,7 +78,20 @@ pub fn upstream_warning(UpstreamStatus { name, state, activity, .. }: &UpstreamS
     };
     let activity = activity.as_ref()?;
     let is_recent = now_ms.saturating_sub(activity.last_error_ms) < UPSTREAM_ERROR_AGE_MS_MAX;
-    is_recent.then(|| code.with(format!("upstream {name} is {state}: {}", activity.last_error)))
+    (is_recent || activity.login_rejected)
+        .then(|| code.with(format!("upstream {name} is {state}: {}", activity.last_error)))
+}
+
+fn describe_rejected_login(kind: RemoteKind, name: &str) -> Problem {
+    let command = match kind {
+        RemoteKind::Upstream => format!("upstream create {name}"),
+        RemoteKind::Import => format!("import start {name}"),
+        RemoteKind::Mirror => format!("mirror create PREFIX --name {name}"),
+    };
+    ProblemCode::LoginRejected.with(format!(
+        "the registry of {kind} {name} rejects its login; set it again with `cluster-cli {command} --replace --username \
+         NAME`"
+    ))
 }
 
 pub fn describe_pause(kind: RemoteKind, name: &str) -> String {

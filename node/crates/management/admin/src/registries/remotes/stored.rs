@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use domain::Network;
 use remotes::Remotes;
 use state::View;
-use state::rows::RemoteKind;
+use state::rows::{Remote, RemoteKind};
 
 use crate::types::{CheckSettingResponse, RemoteConnection};
 use crate::{Error, Services};
@@ -48,10 +48,28 @@ pub(crate) async fn compare(
 
 /// `None` if the row is missing or cannot be decrypted.
 pub(super) fn read(services: &Services, view: &View, kind: RemoteKind, name: &str) -> Option<RemoteConnection> {
-    let row = match kind {
+    unseal(services, kind, name, &row(view, kind, name)?)
+}
+
+/// Like [`read`], but leaves out secrets that cannot be decrypted, so that a change can set them again.
+pub(crate) fn read_without_lost_secrets(
+    services: &Services,
+    view: &View,
+    kind: RemoteKind,
+    name: &str,
+) -> Option<RemoteConnection> {
+    let row = row(view, kind, name)?;
+    unseal(services, kind, name, &row).or_else(|| unseal(services, kind, name, &Remote { sealed: Vec::new(), ..row }))
+}
+
+fn row(view: &View, kind: RemoteKind, name: &str) -> Option<Remote> {
+    Some(match kind {
         RemoteKind::Upstream => view.upstream(name).ok()??.remote,
         RemoteKind::Import => view.import(name).ok()??.remote,
         RemoteKind::Mirror => view.mirror(name).ok()??.remote,
-    };
-    Remotes::new(&services.metadata, Default::default()).spec(&kind.sealing_context(name), &row).ok()
+    })
+}
+
+fn unseal(services: &Services, kind: RemoteKind, name: &str, row: &Remote) -> Option<RemoteConnection> {
+    Remotes::new(&services.metadata, Default::default()).spec(&kind.sealing_context(name), row).ok()
 }

@@ -51,13 +51,14 @@ impl Subject<'_> {
         Write::new(Some(self.resource()), context.caught_up().await?)
     }
 
-    /// `None` if `connection` is what is already stored.
+    /// `None` if `connection` is what is already stored. A request that keeps settings is compared once it is complete.
     pub(super) fn new_connection(
         self,
         write: &Write,
         connection: Option<RemoteConnection>,
+        keep: &[String],
     ) -> Option<RemoteConnection> {
-        connection.filter(|given| !is_stored(write.services(), write.view(), self.0, self.1, given))
+        connection.filter(|given| !keep.is_empty() || !is_stored(write.services(), write.view(), self.0, self.1, given))
     }
 }
 

@@ -7,6 +7,7 @@ use state::Resource;
 use state::rows::RemoteKind::Import;
 
 use super::common::{Subject, Versioned, transfer};
+use crate::omitted::Partial;
 use crate::registries::remotes::imports::{find, survey};
 use crate::runner::{Mutation as _, Summary, Write};
 use crate::types::change_import_request::Change as Action;
@@ -29,6 +30,9 @@ pub struct PutImport {
     /// Replaces all settings.
     #[serde(default)]
     pub settings: ImportSettings,
+    /// Set by the console, whose form does not show all settings.
+    #[serde(skip)]
+    pub keep: Vec<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -65,12 +69,15 @@ pub async fn get(context: &Context, ImportName { import }: ImportName) -> Result
 }
 
 async fn prepare(context: &Context, input: PutImport) -> Result<(Write, StartImportRequest), Error> {
-    let PutImport { import: name, connection, settings } = input;
+    let PutImport { import: name, connection, settings, keep } = input;
     let write = Subject(Import, &name).begin(context, Operation::StartImport).await?;
     // The name of a finished import starts a new one.
     let replace = find(&write, &name)?.is_some_and(|status| status.state != "finished");
-    let connection = if replace { Subject(Import, &name).new_connection(&write, connection) } else { connection };
-    Ok((write, StartImportRequest { name, connection, settings: Some(settings), replace }))
+    let connection =
+        if replace { Subject(Import, &name).new_connection(&write, connection, &keep) } else { connection };
+    let request = StartImportRequest { name, connection, settings: Some(settings), replace, keep };
+    let request = Partial(request).completed(&write)?;
+    Ok((write, request))
 }
 
 #[boxed]

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use state::rows::RemoteKind::Mirror;
 
 use super::common::{Subject, Versioned};
+use crate::omitted::Partial;
 use crate::registries::remotes::mirrors::find;
 use crate::types::change_mirror_request::Change as Action;
 use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus, RemoteConnection};
@@ -23,6 +24,9 @@ pub struct PutMirror {
     pub connection: Option<RemoteConnection>,
     /// Replaces all settings.
     pub settings: MirrorSettings,
+    /// Set by the console, whose form does not show all settings.
+    #[serde(skip)]
+    pub keep: Vec<String>,
 }
 
 #[boxed]
@@ -41,11 +45,11 @@ pub async fn get(context: &Context, MirrorName { mirror }: MirrorName) -> Result
 
 #[boxed]
 pub async fn put(context: &Context, input: PutMirror) -> Result<Change, Error> {
-    let PutMirror { mirror: name, connection, settings } = input;
+    let PutMirror { mirror: name, connection, settings, keep } = input;
     let mut write = Subject(Mirror, &name).begin(context, Operation::AddMirror).await?;
     let replace = find(&write, &name)?.is_some();
-    let connection = Subject(Mirror, &name).new_connection(&write, connection);
-    write.run(&AddMirrorRequest { name, connection, settings: Some(settings), replace }).await
+    let connection = Subject(Mirror, &name).new_connection(&write, connection, &keep);
+    write.run(&Partial(AddMirrorRequest { name, connection, settings: Some(settings), replace, keep })).await
 }
 
 #[boxed]

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use state::rows::RemoteKind::Upstream;
 
 use super::common::{Subject, Versioned, transfer};
+use crate::omitted::Partial;
 use crate::registries::remotes::upstreams::stored;
 use crate::runner::{Mutation as _, Precondition};
 use crate::syntax::{REFERENCE, REPOSITORY};
@@ -28,6 +29,9 @@ pub struct PutUpstream {
     /// Replaces all settings.
     #[serde(default)]
     pub settings: UpstreamSettings,
+    /// Set by the console, whose form does not show all settings.
+    #[serde(skip)]
+    pub keep: Vec<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -75,14 +79,11 @@ pub async fn get(context: &Context, input: UpstreamName) -> Result<Versioned<Ups
 
 #[boxed]
 pub async fn put(context: &Context, input: PutUpstream) -> Result<Change, Error> {
-    let PutUpstream { upstream: name, connection, mut settings } = input;
+    let PutUpstream { upstream: name, connection, settings, keep } = input;
     let mut write = Subject(Upstream, &name).begin(context, Operation::AddUpstream).await?;
-    let before = stored(&write, &name)?.and_then(|status| status.settings);
-    if let Some(before) = before.as_ref().filter(|_| settings.prefix.is_empty()) {
-        settings.prefix.clone_from(&before.prefix);
-    }
-    let connection = Subject(Upstream, &name).new_connection(&write, connection);
-    write.run(&AddUpstreamRequest { name, connection, settings: Some(settings), replace: before.is_some() }).await
+    let replace = stored(&write, &name)?.is_some();
+    let connection = Subject(Upstream, &name).new_connection(&write, connection, &keep);
+    write.run(&Partial(AddUpstreamRequest { name, connection, settings: Some(settings), replace, keep })).await
 }
 
 #[boxed]

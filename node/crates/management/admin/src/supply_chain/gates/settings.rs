@@ -92,7 +92,7 @@ pub async fn list(context: &Context, request: ListGatesRequest) -> Result<ListGa
 }
 
 /// See [`rows::Gate::id`]. A team can only mean its own gate.
-fn target(context: &Context, request: &SetGateRequest) -> Result<String, Error> {
+pub(crate) fn target(context: &Context, request: &SetGateRequest) -> Result<String, Error> {
     Ok(rows::Gate::id(&parse_prefix(&request.prefix)?, request.team || context.acts_for_team()))
 }
 
@@ -117,7 +117,7 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         let is_team = rows::Gate::is_team(&id);
         let kind = if is_team { "team gate" } else { "gate" };
         let subject = format!("the {kind} for {}", crate::syntax::describe_prefix(&prefix));
-        let mut response = SetGateResponse::default();
+        let mut response = SetGateResponse { settings: gate.clone().map(to_message), ..Default::default() };
         let command = |name| CliCommand::new(name).prefix(&prefix).flag_if(is_team, "--team");
         let plan = if let Some(gate) = &gate {
             let old = context.view().gate(&id)?.map(|row| options(&to_message(row.gate)));
@@ -126,7 +126,8 @@ impl Mutation<SetGateResponse> for SetGateRequest {
                 let _turn = if context.acts_for_team() { Some(take_turn().await?) } else { None };
                 response.preview = Some(Box::pin(preview::run(context.services(), &prefix, gate.clone())).await?);
             }
-            Plan::put(old.is_some(), &subject, new.diff(old.as_ref()), new.append_to(command("gate set")))
+            let command = new.append_to(command("gate set")).clearing(&new.cleared(old.as_ref()));
+            Plan::put(old.is_some(), &subject, new.diff(old.as_ref()), command)
         } else {
             Plan::new(Action::Remove, subject, command("gate remove"))
         };

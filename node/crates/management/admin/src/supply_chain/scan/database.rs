@@ -207,6 +207,7 @@ impl Mutation for SetScanDatabaseRequest {
         let source = parse_source(new)?;
         let differences = options(new).diff(old.as_ref().map(options).as_ref());
         let command = options(new).append_to(CliCommand::new("scan database set").arg(&new.artifact));
+        let command = command.clearing(&options(new).cleared(old.as_ref().map(options).as_ref()));
         let mut plan = Plan::new(Action::Set, subject, command).unchanged_if(differences.is_empty(), subject);
         plan.change.created = old.is_none();
         let plan = plan

@@ -106,9 +106,9 @@ pub(super) fn connection_fields(address: Field, stored: &Option<RemoteSummary>) 
     let remote = stored.clone().unwrap_or_default();
     let mut heading = Field::heading("Connection");
     if stored.is_some() {
-        heading = heading.help("If you change the connection, enter its password and CA bundle again.");
+        heading = heading.help("An empty password or CA bundle keeps the stored one, unless you change the address.");
     }
-    vec![
+    let mut fields = vec![
         heading,
         address.value(remote.url),
         Field::text("username", "User name").value(remote.username).placeholder("Anonymous").half(),
@@ -122,16 +122,18 @@ pub(super) fn connection_fields(address: Field, stored: &Option<RemoteSummary>) 
         Field::text("allow_ports", "Other ports").value(remote.allow_ports.iter().join(" ")).half(),
         Field::checkbox("plain", "Allow unencrypted HTTP", remote.plain)
             .help("An owner must first allow networks, ports and HTTP with `cluster-cli webhook allow`."),
-    ]
+    ];
+    fields.extend(stored.is_some().then(|| Field::checkbox("clear_ca", "Remove the stored CA bundle", false)));
+    fields
 }
 
-/// `None` if the fields are as `stored` filled them, which keeps the connection with its secrets.
+/// The connection as entered, and the settings of `stored` that the form keeps because it does not show them.
 pub(super) fn read_connection(
     request: &PageRequest,
     stored: Option<RemoteSummary>,
-) -> Result<Option<RemoteConnection>, Error> {
+) -> Result<(Option<RemoteConnection>, Vec<String>), Error> {
     let ports = input::words(request, "allow_ports").iter().map(|port| port.parse()).try_collect();
-    let entered = RemoteConnection {
+    let mut entered = RemoteConnection {
         url: request.get("url").to_owned(),
         username: request.get("username").to_owned(),
         password: request.params.raw("password").to_owned(),
@@ -142,11 +144,18 @@ pub(super) fn read_connection(
         plain: request.is_checked("plain"),
         ..RemoteConnection::default()
     };
-    let RemoteSummary { url, username, credential_helper, allow_networks, allow_ports, plain, .. } =
-        stored.unwrap_or_default();
-    let unchanged =
-        RemoteConnection { url, username, credential_helper, allow_networks, allow_ports, plain, ..Default::default() };
-    Ok((entered != unchanged).then_some(entered))
+    let Some(stored) = stored else {
+        return Ok(((entered != RemoteConnection::default()).then_some(entered), Vec::new()));
+    };
+    let mut keep = vec!["realm"];
+    let has_same_login = entered.username == stored.username && entered.credential_helper == stored.credential_helper;
+    if has_same_login && entered.password.is_empty() {
+        entered.username.clear();
+        entered.credential_helper.clear();
+        keep.extend(["username", "credential-helper"]);
+    }
+    keep.extend((entered.ca_bundle.is_empty() && !request.is_checked("clear_ca")).then_some("ca-file"));
+    Ok((Some(entered), keep.into_iter().map(str::to_owned).collect()))
 }
 
 #[cfg(test)]

@@ -110,11 +110,13 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
         prune: request.is_checked("prune"),
         overwrite: request.is_checked("overwrite"),
         no_tags: request.is_checked("no_tags"),
-        // The form has no fields for the other settings.
-        ..before.settings.unwrap_or_default()
+        ..ImportSettings::default()
     };
-    let (name, connection) = (request.get("name"), common::read_connection(&request, before.remote)?);
-    let change = imports::put(&request.api, PutImport { import: name.to_owned(), connection, settings }).await?;
+    let name = request.get("name");
+    let (connection, mut keep) = common::read_connection(&request, before.remote)?;
+    // The form has no fields for these.
+    keep.extend(["base", "restore", "prune-max", "link-existing", "concurrency"].map(String::from));
+    let change = imports::put(&request.api, PutImport { import: name.to_owned(), connection, settings, keep }).await?;
     Ok(parts::outcome(&change).next("Show progress", parts::named(IMPORT, name)))
 }
 

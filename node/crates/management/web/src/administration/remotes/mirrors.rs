@@ -116,8 +116,9 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
         deletes: request.is_checked("deletes"),
         via: request.get("via").to_owned(),
     };
-    let (name, connection) = (request.get("name"), common::read_connection(&request, before.remote)?);
-    let change = mirrors::put(&request.api, PutMirror { mirror: name.to_owned(), connection, settings }).await?;
+    let name = request.get("name");
+    let (connection, keep) = common::read_connection(&request, before.remote)?;
+    let change = mirrors::put(&request.api, PutMirror { mirror: name.to_owned(), connection, settings, keep }).await?;
     Ok(parts::outcome(&change).next("Continue", parts::named(MIRROR, name)))
 }
 

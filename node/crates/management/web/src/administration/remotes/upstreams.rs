@@ -75,7 +75,8 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let body = html! {
         @if upstream.state != "ok" {
             @let effect = "Cached images are still served. Other images cannot be pulled until it recovers.";
-            (common::error_notice("The last request to the upstream failed", &activity.last_error, effect))
+            @let error = if activity.login_rejected { "It rejects the login." } else { &activity.last_error };
+            (common::error_notice("The last request to the upstream failed", error, effect))
         }
         (ui::stats([
             ui::stat(
@@ -116,7 +117,8 @@ async fn settings_form(request: PageRequest) -> Result<Form, Error> {
     let via = common::via_field(&request, "Download through", &settings.via).await?;
     Ok(form.fields(common::connection_fields(address, &upstream.remote)).fields([
         Field::heading("Cache"),
-        words_field("allow", "Only repositories that match", &settings.allow, "such as library/*"),
+        words_field("allow", "Only repositories that match", &settings.allow, "such as library/*")
+            .help("Required with a login. `*` serves all that the login can read."),
         words_field("deny", "Except those that match", &settings.deny, "None"),
         Field::text("size", "Size limit")
             .values(settings.size_bytes.map(exact_size))
@@ -131,10 +133,8 @@ async fn settings_form(request: PageRequest) -> Result<Form, Error> {
 
 async fn save(request: PageRequest) -> Result<Outcome, Error> {
     let before = common::existing(&request, NEW, find(&request).await)?;
-    // The form has no fields for the other settings.
-    let stored = before.settings.unwrap_or_default();
     let settings = UpstreamSettings {
-        prefix: input::prefix(&request).unwrap_or_else(|_| stored.prefix.clone()),
+        prefix: input::prefix(&request).unwrap_or_default(),
         via: request.get("via").to_owned(),
         allow: input::words(&request, "allow"),
         deny: input::words(&request, "deny"),
@@ -142,10 +142,14 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
         gone: if request.is_checked("follow") { "follow" } else { "keep" }.to_owned(),
         size_bytes: input::size(&request, "size", "Size limit")?,
         unused_ms: input::duration_ms(&request, "unused", "Evict images not pulled for")?,
-        ..stored
+        ..UpstreamSettings::default()
     };
-    let (name, connection) = (request.get("name"), common::read_connection(&request, before.remote)?);
-    let change = upstreams::put(&request.api, PutUpstream { upstream: name.to_owned(), connection, settings }).await?;
+    let name = request.get("name");
+    let (connection, mut keep) = common::read_connection(&request, before.remote)?;
+    // The form has no fields for these.
+    keep.extend(["negative-ttl", "timeout", "unverified-ranges", "reserve"].map(String::from));
+    let change =
+        upstreams::put(&request.api, PutUpstream { upstream: name.to_owned(), connection, settings, keep }).await?;
     Ok(parts::outcome(&change).next("Continue", parts::named(UPSTREAM, name)))
 }
 

@@ -227,3 +227,22 @@ fn recreated_robot_inherits_neither_a_secret_nor_a_use() {
     assert_eq!(report(&mut fixture, 9), None);
     assert!(!access(&fixture).is_current("pay/ci", first));
 }
+
+#[test]
+fn secret_that_a_robot_has_lost_is_refused_for_every_robot() {
+    let mut fixture = setup();
+    renew(&mut fixture, 1, 0);
+    renew(&mut fixture, 2, 60_000);
+    let assert_refused = |fixture: &mut Fixture, name: &str, hash: u8| {
+        let credential = Some(format!("sha256:{hash:02}"));
+        let set = SetPrincipal { name: name.to_owned(), credential, groups: None, ttl_ms: None, overlap_ms: 0 };
+        let refusal = fixture.run_refused(Command::Auth(AuthChange::SetPrincipal(set)));
+        assert_eq!(refusal, InvalidCommand::AccountConflict.into());
+    };
+    assert_refused(&mut fixture, "pay/ci", 1);
+    assert_refused(&mut fixture, "renamed", 1);
+    assert_eq!(fixture.view().robot_lifetime_ms("pay/ci").unwrap(), Some(3_600_000));
+    fixture.run_ok(Command::Auth(AuthChange::RemovePrincipal { name: "pay/ci".to_owned() }));
+    assert_refused(&mut fixture, "pay/ci", 2);
+    renew(&mut fixture, 3, 0);
+}
