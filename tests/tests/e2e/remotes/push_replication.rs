@@ -301,6 +301,34 @@ async fn imported_image_is_sent_anywhere_except_back_to_its_source() {
 }
 
 #[tokio::test]
+#[ignore = "runs in CI"]
+async fn image_that_only_the_target_has_is_replaced_only_with_consent() {
+    let setup = Setup::start(1).await;
+    let await_failure = async || setup.await_status(|status| status["failed_images"][0]["reference"] == "prod").await;
+    let theirs = Image::new(1, &[100]);
+    setup.target.push_image("team/app", "prod", &theirs).await;
+    let ours = setup.push("team/app", "prod", 2).await;
+    setup.add_mirror("").await;
+    await_failure().await;
+    let (code, errors) = setup.operator().exit_code_and_errors("mirror sync team").await;
+    assert!(code == Some(2) && errors.contains("team/app:prod"), "{errors}");
+    setup.assert_pullable("team/app", "prod", &theirs).await;
+    setup.operator().run("mirror sync team --yes --wait").await;
+    setup.assert_pullable("team/app", "prod", &ours).await;
+
+    let next = setup.push("team/app", "prod", 3).await;
+    setup.operator().run("mirror status team --wait").await;
+    setup.assert_pullable("team/app", "prod", &next).await;
+
+    // The consent has ended, and a sync that nobody was asked about keeps what it finds.
+    setup.target.push_image("team/app", "prod", &theirs).await;
+    setup.operator().run("mirror sync team").await;
+    await_failure().await;
+    setup.assert_pullable("team/app", "prod", &theirs).await;
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
 #[ignore = "runs by area"]
 async fn deletion_spares_what_the_target_had_or_still_uses() {
     let setup = Setup::start(1).await;

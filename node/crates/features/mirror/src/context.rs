@@ -9,6 +9,9 @@ use state::{View, view};
 
 use crate::settings::split_url;
 
+/// How the reason for [`Error::ForeignImage`] starts. Checkpoints store it, so it must not change.
+pub(crate) const FOREIGN_IMAGE: &str = "the target's tag points to an image that this registry does not have";
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
@@ -22,6 +25,9 @@ pub(crate) enum Error {
     Read(#[from] ReadError),
     #[error(transparent)]
     Propose(#[from] ProposeError),
+    /// The target's tag has an image that this registry has never had. The field is the mirror's name.
+    #[error("{FOREIGN_IMAGE}; import it, or overwrite it with `cluster-cli mirror sync {0}`")]
+    ForeignImage(String),
     #[error("another worker has claimed the mirror")]
     Fenced,
 }

@@ -80,7 +80,7 @@ impl Handle {
                 self.context.remotes.prepare(&RemoteKind::Mirror.sealing_context(&name), spec).await?
             }
         };
-        let settings = serde_json::to_vec(&Settings { deletes, strip_prefix, via }).expect("the settings are JSON");
+        let settings = Settings { deletes, strip_prefix, via, overwriting_sync: None }.encode();
         let row = PushMirror { name, prefix, remote, settings, changed, ..PushMirror::default() };
         if starts_deleting {
             warnings.extend(preview::describe(&self.context, row.clone(), PREVIEW_TIME_MAX).await);
@@ -119,6 +119,26 @@ impl Handle {
         Ok(ChangeRemoteResponse { revision, warnings })
     }
 
+    /// The tags that the mirror has left alone and listed as failed, because only the target has their images.
+    pub fn foreign_tags(&self, view: &View, name: &str) -> Result<Vec<String>, view::Error> {
+        let failures = view.mirror(name)?.map(|row| Progress::of(&row).failures).unwrap_or_default();
+        let foreign = failures.into_iter().filter(Failure::is_foreign_image);
+        Ok(foreign.map(|failure| format!("{}:{}", failure.repository, failure.reference)).collect())
+    }
+
+    /// Starts a full sync that also replaces the images that only the target has.
+    #[boxed]
+    pub async fn overwrite(&self, origin: Origin, name: &str) -> Result<ChangeRemoteResponse, OperationError> {
+        let stored = self.context.reads.view(remotes::consistency_for(&origin), None).await?.mirror(name)?;
+        let stored = stored.ok_or_else(|| OperationError::NotFound(format!("mirror `{name}` not found")))?;
+        // Storing the row starts the next full sync.
+        let settings = Settings { overwriting_sync: Some(stored.resyncs + 1), ..Settings::of(&stored) }.encode();
+        let PushMirror { name, prefix, remote, changed, .. } = stored;
+        let row = PushMirror { name, prefix, remote, settings, changed, ..PushMirror::default() };
+        let revision = self.context.propose(origin, RemoteChange::SetMirror(Box::new(row))).await?.0;
+        Ok(ChangeRemoteResponse { revision, warnings: Vec::new() })
+    }
+
     /// The status of one mirror or of all, as their workers last reported it.
     pub fn statuses(&self, view: &View, name: Option<&str>) -> Result<Vec<MirrorStatus>, view::Error> {
         let rows = view.mirrors()?.into_iter().filter(|row| name.is_none_or(|name| row.name == name));
@@ -127,7 +147,7 @@ impl Handle {
 }
 
 fn status(view: &View, row: PushMirror) -> Result<MirrorStatus, view::Error> {
-    let (progress, Settings { deletes, strip_prefix, via }) = (Progress::of(&row), Settings::of(&row));
+    let (progress, Settings { deletes, strip_prefix, via, .. }) = (Progress::of(&row), Settings::of(&row));
     let state = if row.is_paused {
         "paused"
     } else if !progress.error.is_empty() {

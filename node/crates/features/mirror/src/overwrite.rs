@@ -1,5 +1,5 @@
-//! Decides what may change at the target. During a cut-over, clients still push to the target, and their images must
-//! survive until the import has copied them.
+//! Decides what may change at the target. An image that only the target has may be the last copy: others push there,
+//! as during a cut-over, or this cluster has sent it and then returned to a backup or a snapshot.
 
 use domain::{Digest, RepositoryName, Tag};
 use state::View;
@@ -60,17 +60,21 @@ impl Destination<'_> {
         Ok(view.manifest(self.local, digest)?.is_none_or(|row| is_cache(&row.actor)))
     }
 
-    /// True if the local value of a tag replaces `theirs`. Fails on a conflict.
+    /// True if the image is not stored here, and the tag has never pointed to it.
+    pub(crate) fn is_unknown(&self, view: &View, tag: &Tag, digest: &Digest) -> Result<bool, Error> {
+        let history = view.full_tag_history(self.local, tag, HISTORY_MAX)?;
+        Ok(history.iter().all(|entry| entry.digest != Some(*digest)) && view.manifest(self.local, digest)?.is_none())
+    }
+
+    /// True if caches and imports let the local value of a tag replace `theirs`. Fails on a conflict with an import.
     pub(crate) fn may_replace(&self, view: &View, tag: &Tag, theirs: RemoteValue) -> Result<bool, Error> {
-        let is_former_value =
-            view.full_tag_history(self.local, tag, HISTORY_MAX)?.iter().any(|entry| entry.digest == theirs.digest());
         let Some(ours) = view.tag(self.local, tag)? else { return Ok(false) };
         // A removed cache is no longer refreshed, and the target may be its upstream.
         if theirs != RemoteValue::Absent && is_cache(&ours.actor) && view.upstream_of(self.local)?.is_none() {
             return Ok(false);
         }
         let is_unknown = match theirs {
-            RemoteValue::Known(digest) => !is_former_value && view.manifest(self.local, &digest)?.is_none(),
+            RemoteValue::Known(digest) => self.is_unknown(view, tag, &digest)?,
             RemoteValue::Absent => false,
             RemoteValue::Withheld => true,
         };

@@ -22,6 +22,7 @@ struct Preview {
     created: u64,
     moved: u64,
     deleted: u64,
+    kept: u64,
 }
 
 impl Preview {
@@ -36,6 +37,7 @@ impl Preview {
             }
             Effect::Delete(Reference::Tag(tag)) => (&mut self.deleted, Some(format!("deletes {name}:{tag}"))),
             Effect::Delete(digest) => (&mut self.deleted, Some(format!("deletes {name}@{digest}"))),
+            Effect::Keep(tag) => (&mut self.kept, Some(format!("leaves {name}:{tag}, whose image is not stored here"))),
         };
         *count += 1;
         if self.lines.len() < LISTED_MAX {
@@ -52,9 +54,10 @@ pub(crate) async fn describe(context: &Context, row: PushMirror, time_limit: Dur
         Ok(result) => result.err().as_ref().map(bounded_reason),
         Err(_) => Some(format!("it stopped after {} s", time_limit.as_secs())),
     };
-    let Preview { mut lines, created, moved, deleted } = preview.into_inner();
+    let Preview { mut lines, created, moved, deleted, kept } = preview.into_inner();
     lines.sort();
     lines.push(format!("changes at the target: {created} to create, {moved} to overwrite, {deleted} to delete"));
+    lines.extend((kept > 0).then(|| format!("tags that the mirror leaves, and lists as failed: {kept}")));
     lines.extend(gap.map(|gap| format!("more may change, because the comparison is incomplete: {gap}")));
     lines
 }

@@ -5,6 +5,7 @@ use runtime::clock;
 use serde::{Deserialize, Serialize};
 use state::rows::PushMirror;
 
+use crate::context::FOREIGN_IMAGE;
 use crate::item::Item;
 
 /// With `REASON_BYTES_MAX`, this keeps the checkpoint below the row's limit of 64 KiB.
@@ -35,6 +36,8 @@ pub(crate) struct Progress {
     pub(crate) is_full_sync_due: bool,
     /// The last full sync also checks the blobs of the manifests that the target has.
     pub(crate) checks_blobs: bool,
+    /// An operator has let the running full sync replace images that only the target has.
+    pub(crate) is_overwriting: bool,
     /// The row's `resyncs` when the last full sync began.
     pub(crate) resyncs: u64,
     pub(crate) synced_at_ms: u64,
@@ -58,6 +61,10 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    pub(crate) fn is_foreign_image(&self) -> bool {
+        self.reason.starts_with(FOREIGN_IMAGE)
+    }
+
     pub(crate) fn item(&self) -> Option<Item> {
         let repository = RepositoryName::parse(&self.repository).ok()?;
         Some(Item { repository, reference: Reference::parse(&self.reference).ok() })
@@ -89,14 +96,20 @@ impl Progress {
     }
 
     /// Only an operator restarts a running full sync. Otherwise frequent event gaps would keep it from finishing.
-    pub(crate) fn start_full_sync_if_due(&mut self, resyncs: u64, now_ms: u64) {
+    pub(crate) fn start_full_sync_if_due(&mut self, resyncs: u64, overwriting_sync: Option<u64>, now_ms: u64) {
         let is_due = self.is_full_sync_due || clock::age_ms(self.synced_at_ms, now_ms) >= FULL_SYNC_INTERVAL_MS;
         if self.resyncs != resyncs || (is_due && self.scan.is_none()) {
             // That takes two requests per blob, so neither the first nor the daily full sync does it.
             self.checks_blobs = self.resyncs != resyncs && resyncs > 1;
+            self.is_overwriting = self.resyncs != resyncs && overwriting_sync == Some(resyncs);
             (self.scan, self.resyncs) = (Some(ScanPosition::Start), resyncs);
             (self.is_full_sync_due, self.has_unlisted_failures) = (false, false);
         }
+    }
+
+    pub(crate) fn finish_full_sync(&mut self, now_ms: u64) {
+        self.synced_at_ms = now_ms;
+        self.is_overwriting = false;
     }
 
     /// Records the outcome of an item: the reason for its failure, or `None`.
@@ -134,16 +147,30 @@ mod tests {
     fn gap_during_full_sync_causes_another_one_afterwards() {
         let running = Some(ScanPosition::Repository("a".into()));
         let mut progress = Progress { scan: running.clone(), is_full_sync_due: true, ..Progress::default() };
-        progress.start_full_sync_if_due(0, 0);
+        progress.start_full_sync_if_due(0, None, 0);
         assert_eq!(progress.scan.take(), running);
-        progress.start_full_sync_if_due(0, 0);
+        progress.start_full_sync_if_due(0, None, 0);
         assert_eq!(progress.scan, Some(ScanPosition::Start));
+    }
+
+    #[test]
+    fn only_the_requested_full_sync_overwrites() {
+        let mut progress = Progress { resyncs: 1, ..Progress::default() };
+        progress.start_full_sync_if_due(2, Some(2), 0);
+        assert!(progress.is_overwriting);
+        progress.finish_full_sync(0);
+        assert!(!progress.is_overwriting);
+        for resyncs in [2, 3] {
+            progress.scan = None;
+            progress.start_full_sync_if_due(resyncs, Some(2), FULL_SYNC_INTERVAL_MS);
+            assert!(progress.scan.is_some() && !progress.is_overwriting);
+        }
     }
 
     #[test]
     fn sync_time_in_the_future_delays_no_full_sync() {
         let mut progress = Progress { synced_at_ms: 30 * FULL_SYNC_INTERVAL_MS, ..Progress::default() };
-        progress.start_full_sync_if_due(0, 1);
+        progress.start_full_sync_if_due(0, None, 1);
         assert!(progress.is_syncing(0));
     }
 }

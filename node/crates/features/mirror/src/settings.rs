@@ -12,11 +12,17 @@ pub(crate) struct Settings {
     pub(crate) strip_prefix: bool,
     /// The region of the member that pushes. Empty for the leader.
     pub(crate) via: String,
+    /// The row's `resyncs` for the one full sync that may replace images that only the target has.
+    pub(crate) overwriting_sync: Option<u64>,
 }
 
 impl Settings {
     pub(crate) fn of(row: &PushMirror) -> Settings {
         serde_json::from_slice(&row.settings).unwrap_or_default()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("the settings are JSON")
     }
 }
 

@@ -26,9 +26,18 @@ use crate::settings::{Names, Settings};
 /// What a sync would do at the target.
 pub(crate) enum Effect {
     Create,
-    Move { tag: Tag, from: Digest, to: Digest },
-    Overwrite { tag: Tag, to: Digest },
+    Move {
+        tag: Tag,
+        from: Digest,
+        to: Digest,
+    },
+    Overwrite {
+        tag: Tag,
+        to: Digest,
+    },
     Delete(Reference),
+    /// The tag stays, because only the target has its image.
+    Keep(Tag),
 }
 
 /// How the target is asked whether it has a manifest.
@@ -103,11 +112,13 @@ impl Target {
     pub(crate) async fn preview(&self, item: &Item, report: &(impl Fn(Effect) + Sync)) -> Result<(), Error> {
         let Some(repository) = self.open(&item.repository)? else { return Ok(()) };
         match &item.reference {
-            Some(Reference::Tag(tag)) => match repository.plan_tag(tag).await? {
-                Some((RemoteValue::Known(from), to)) => report(Effect::Move { tag: tag.clone(), from, to }),
-                Some((RemoteValue::Withheld, to)) => report(Effect::Overwrite { tag: tag.clone(), to }),
-                Some((RemoteValue::Absent, _)) => report(Effect::Create),
-                None => {}
+            Some(Reference::Tag(tag)) => match repository.plan_tag(tag).await {
+                Ok(Some((RemoteValue::Known(from), to))) => report(Effect::Move { tag: tag.clone(), from, to }),
+                Ok(Some((RemoteValue::Withheld, to))) => report(Effect::Overwrite { tag: tag.clone(), to }),
+                Ok(Some((RemoteValue::Absent, _))) => report(Effect::Create),
+                Ok(None) => {}
+                Err(Error::ForeignImage(_)) => report(Effect::Keep(tag.clone())),
+                Err(error) => return Err(error),
             },
             None if self.deletes => {
                 let mut cursor = None;
@@ -214,7 +225,7 @@ impl Repository<'_> {
     async fn plan_tag(&self, tag: &Tag) -> Result<Option<(RemoteValue, Digest)>, Error> {
         match self.compare_tag(tag, Probe::Head).boxed().await {
             // Only a GET proves a conflict.
-            Err(Error::Image(_)) => self.compare_tag(tag, Probe::Get).boxed().await,
+            Err(Error::Image(_) | Error::ForeignImage(_)) => self.compare_tag(tag, Probe::Get).boxed().await,
             result => result,
         }
     }
@@ -230,8 +241,21 @@ impl Repository<'_> {
         match self.destination().may_replace(&self.target.context.reads.local_view()?, tag, theirs) {
             // The tag is protected, and no change is waiting for it.
             Err(Error::Image(_)) if is_sent => Ok(None),
+            Ok(true) if self.is_foreign(tag, theirs)? && !self.target.progress.lock().is_overwriting => {
+                Err(Error::ForeignImage(self.target.row.name.clone()))
+            }
             may_replace => Ok(may_replace?.then_some((theirs, ours))),
         }
+    }
+
+    /// True if moving the tag could lose an image. A referrers tag is merged, so it loses nothing.
+    fn is_foreign(&self, tag: &Tag, theirs: RemoteValue) -> Result<bool, Error> {
+        let Some(digest) = theirs.digest().filter(|_| image::referrers_subject(tag).is_none()) else {
+            return Ok(false);
+        };
+        Ok(digest != deletion::placeholder(tag).0
+            && !self.ledger.sent(&Reference::Tag(tag.clone()))?.contains(&digest)
+            && self.destination().is_unknown(&self.target.context.reads.local_view()?, tag, &digest)?)
     }
 
     async fn sync(&self, reference: &Reference) -> Result<(), Error> {

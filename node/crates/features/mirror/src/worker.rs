@@ -19,6 +19,7 @@ use crate::context::{Context, Error};
 use crate::item::{self, Changes, Item};
 use crate::progress::{Failure, ScanPosition, bounded_reason};
 use crate::scan;
+use crate::settings::Settings;
 use crate::target::Target;
 
 const EVENTS_PER_PAGE: usize = 250;
@@ -116,11 +117,11 @@ impl Worker {
         if should_retry || is_stalled || resyncs != progress.lock().resyncs {
             self.retry_failures().await?;
         }
-        progress.lock().start_full_sync_if_due(resyncs, clock::wall_ms());
+        progress.lock().start_full_sync_if_due(resyncs, Settings::of(row).overwriting_sync, clock::wall_ms());
         let Some(position) = progress.lock().scan.clone() else { return Ok(has_more_events) };
         let next = self.sync_page(position).await?;
         if next.is_none() {
-            progress.lock().synced_at_ms = clock::wall_ms();
+            progress.lock().finish_full_sync(clock::wall_ms());
         }
         progress.lock().scan = next;
         Ok(true)
@@ -194,6 +195,7 @@ impl Worker {
                     cause.is_retryable()
                 }
                 Error::Image(_) => true,
+                Error::ForeignImage(_) => false,
                 Error::State(_) | Error::Read(_) | Error::Propose(_) | Error::Fenced => return Err(error),
             };
             if !is_transient || backoff.attempts() + 1 >= ATTEMPTS_MAX {

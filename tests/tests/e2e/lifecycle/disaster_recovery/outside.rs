@@ -82,10 +82,12 @@ async fn restore_without_keys_pauses_jobs_and_names_their_lost_secrets() {
         let preview = drill.run("owner", &format!("cluster-cli {resume} --dry-run")).await;
         assert!(preview.contains(change), "{preview}");
     }
-    assert_eq!(other.digest("team/app", "prod").await, Some(new.manifest.digest));
+    assert_eq!(other.digest("team/app", "prod").await.as_ref(), Some(&new.manifest.digest));
     assert_eq!(drill.cluster.at(0).tags("vendor/app").await.expect("a list"), ["v1", "v2"]);
     drill.follow_section(&RUNBOOK.replace("resume payments", "resume team"), "Finish a restore or recovery").await;
-    drill.run("owner", "cluster-cli mirror status team --wait").await;
+    drill.await_status("cluster-cli mirror status team", "cluster-cli mirror sync team").await;
+    assert_eq!(other.digest("team/app", "prod").await.as_ref(), Some(&new.manifest.digest));
+    drill.run("owner", "cluster-cli mirror sync team --yes --wait").await;
     for tag in ["prod", "stable"] {
         assert_eq!(other.digest("team/app", tag).await.as_ref(), Some(&old.manifest.digest));
     }

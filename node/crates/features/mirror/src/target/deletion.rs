@@ -260,7 +260,7 @@ fn may_be_index(media_type: &str) -> bool {
 }
 
 /// An empty index that only this tag points to.
-fn placeholder(tag: &Tag) -> (Digest, Bytes) {
+pub(super) fn placeholder(tag: &Tag) -> (Digest, Bytes) {
     let annotations = json!({"org.opencontainers.image.ref.name": tag.as_str()});
     let body = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [], "annotations": annotations});
     let body = Bytes::from(body.to_string());
