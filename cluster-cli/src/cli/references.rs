@@ -1,7 +1,7 @@
 //! Turns pasted references into names within the registry, before the arguments are parsed into their types.
 //!
-//! An argument takes part through its value name, such as `IMAGE`, `REPOSITORY` or `PREFIX`. Only a query is lenient.
-//! Any other command could change or approve the wrong image, so it never drops a tag or an unknown host.
+//! An argument takes part through its value name, such as `IMAGE`, `REPOSITORY` or `PREFIX`. No command drops an
+//! unknown host, because it could then show or change the wrong image. Only a query drops a tag.
 
 use std::ffi::OsString;
 
@@ -47,13 +47,12 @@ pub(super) async fn rewrite(
         command = subcommand;
         matches = inner;
     }
-    let is_query = QUERIES.contains(&command.get_name());
     let mut rewritten = words.to_vec();
     for arg in command.get_arguments().filter(|arg| takes_name(arg)) {
         for value in matches.get_many::<String>(arg.get_id().as_str()).into_iter().flatten() {
             // The condition of `wait` is `KIND=IMAGE`.
             let text = value.split_once('=').map_or(value.as_str(), |(_, image)| image);
-            let name = local_name(text, value_name(arg), is_query, matches).await?;
+            let name = local_name(text, value_name(arg), command.get_name(), matches).await?;
             for (word, output) in words.iter().zip(&mut rewritten) {
                 let start = word.to_str().and_then(|word| word.strip_suffix(text));
                 if let Some(start) = start.filter(|start| start.is_empty() || start.ends_with('=')) {
@@ -65,14 +64,21 @@ pub(super) async fn rewrite(
     Ok(rewritten)
 }
 
-async fn local_name<'a>(text: &'a str, kind: &str, is_query: bool, matches: &ArgMatches) -> Result<&'a str, Failure> {
-    // A setting can exist for a prefix that has no content, so nothing would reveal that it has two meanings.
-    let is_setting = !is_query && kind.starts_with("PREFIX") && !text.contains([':', '@']);
+async fn local_name<'a>(text: &'a str, kind: &str, verb: &str, matches: &ArgMatches) -> Result<&'a str, Failure> {
+    let is_query = QUERIES.contains(&verb);
     let mut name = text;
-    if let Some(pasted) = Pasted::parse(text).filter(|_| !is_setting)
+    if let Some(pasted) = Pasted::parse(text)
         && let Ok(endpoints) = Endpoints::from_arg_matches(matches)
     {
-        name = match resolve(&endpoints.quiet(), pasted, is_query).await {
+        let endpoints = endpoints.quiet();
+        if !is_query && kind.starts_with("PREFIX") && !text.contains([':', '@']) {
+            // A mistaken setting must stay removable.
+            if !matches!(verb, "remove" | "revoke") {
+                check_prefix(&endpoints, pasted).await?;
+            }
+            return Ok(text);
+        }
+        name = match resolve(&endpoints, pasted, is_query, kind == "TARGET" && !is_query).await {
             // The target of an audit record can be any URL.
             Err(_) if is_query && kind == "TARGET" => text,
             // The name is valid as it is, and `wait` must outlast an outage.
@@ -86,7 +92,24 @@ async fn local_name<'a>(text: &'a str, kind: &str, is_query: bool, matches: &Arg
     Ok(if drops_tag { image_name::split(name).0 } else { name })
 }
 
-async fn resolve<'a>(endpoints: &Endpoints, pasted: Pasted<'a>, is_query: bool) -> Result<&'a str, Failure> {
+/// Refuses a prefix that starts with this registry's address. A setting can exist for a prefix that has no content, so
+/// nothing would reveal that it misses the images that were meant.
+async fn check_prefix(endpoints: &Endpoints, pasted: Pasted<'_>) -> Result<(), Failure> {
+    if !is_own_address(endpoints, pasted).await? || has_content(endpoints, pasted.whole.trim_end_matches('/')).await? {
+        return Ok(());
+    }
+    let Pasted { host, path, .. } = pasted;
+    let message = format!("`{host}` is the address of this registry, and is not part of its repository names");
+    Err(Failure::usage(message, format!("write `{}`", domain::text::escape(path))))
+}
+
+/// `may_create` says that the command would create a missing repository instead of failing.
+async fn resolve<'a>(
+    endpoints: &Endpoints,
+    pasted: Pasted<'a>,
+    is_query: bool,
+    may_create: bool,
+) -> Result<&'a str, Failure> {
     let literal = pasted.literal_name();
     let is_in_use = match &literal {
         Some(name) => has_content(endpoints, name.as_str()).await?,
@@ -102,18 +125,17 @@ async fn resolve<'a>(endpoints: &Endpoints, pasted: Pasted<'a>, is_query: bool) 
     }
     if !is_own
         && !is_in_use
+        && !pasted.is_address
         && (literal.is_none() || !has_content(endpoints, pasted.host).await?)
         && let Ok((local, _)) = image_name::parse(pasted.path)
         && has_content(endpoints, local.as_str()).await?
     {
         // Probably a load balancer's name, which the cluster cannot know.
         let unknown = format!("`{}` is not a known address of this registry", pasted.host);
-        if is_query {
-            warn([&format!("{unknown}; showing its own `{}`", pasted.path)]);
-            return Ok(pasted.path);
-        } else if !pasted.is_address {
-            warn([&format!("{unknown}, so it counts as part of the name; leave it out if you mean `{local}`")]);
+        if may_create {
+            return Err(Failure::usage(unknown, format!("leave it out if you mean `{local}`")));
         }
+        warn([&format!("{unknown}, so it counts as part of the name; leave it out if you mean `{local}`")]);
     }
     pasted.resolve(is_own, is_in_use).map_err(|message| Failure::usage(message, HOST_HINT))
 }

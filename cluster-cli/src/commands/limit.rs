@@ -25,7 +25,7 @@ is unlimited. Each account, and each anonymous address, gets the full limits on 
 pub(crate) enum LimitCommand {
     /// List the rate limits
     List {
-        /// Show only the rule that applies to this user or robot, or to `anonymous`
+        /// Show only the rules that apply to this user or robot, or to `anonymous`
         #[arg(long = "account", value_name = "NAME")]
         #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
         client: Option<String>,

@@ -18,7 +18,7 @@ use super::error::{ApiError, HttpResult, Overload};
 use super::fair_share::Holder;
 use super::limits::Limits;
 use super::pools::{Pool, Priority, PushPermit, RequestPermit, overloaded};
-use super::rate_limit::TenantLimiter;
+use super::rate_limit::ClientLimiter;
 use super::repeat;
 use super::scheduler::Flow;
 
@@ -37,7 +37,7 @@ pub(super) struct Applicant<'a> {
 pub(super) struct Admission {
     pub(super) permit: Arc<RequestPermit>,
     /// The client's token buckets, if it has a rate limit.
-    pub(super) rate_limit: Option<Arc<TenantLimiter>>,
+    pub(super) rate_limit: Option<ClientLimiter>,
     pub(super) push: Option<PushPermit>,
 }
 
@@ -56,8 +56,7 @@ pub(super) async fn admit(
     {
         flow.set_tenant(&holder.tenant());
     }
-    let rule = permissions.rate_limit(client.name());
-    let limiter = rule.map(|(subject, limit)| limits.rates().for_tenant(holder.tenant(), subject, limit));
+    let limiter = limits.rates().for_client(permissions, client.name(), || holder.tenant());
     if let Some(limiter) = &limiter {
         let delay = limiter.charge(&parts.method, resource, limits.settings().queue_time_max)?;
         if !delay.is_zero() {

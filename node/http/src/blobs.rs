@@ -18,7 +18,7 @@ use state::view::Extent;
 
 use super::byteranges::{MultipartLayout, content_range, merge_ranges};
 use super::error::{ApiError, HttpResult};
-use super::rate_limit::Charge;
+use super::rate_limit::{Charge, ClientLimiter};
 use super::{RequestContext, access, caching, header_names, headers, ollama, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
@@ -141,7 +141,7 @@ fn should_redirect(request: &RequestContext, size: u64) -> bool {
         && !request.headers.contains_key(header::IF_RANGE)
         && request.headers.get(header::RANGE).is_none_or(is_supported_by_buckets)
         && !ollama::is_client(&request.headers)
-        && !request.rate_limit.as_ref().is_some_and(|limiter| limiter.limits_bandwidth())
+        && !request.rate_limit.as_ref().is_some_and(ClientLimiter::limits_bandwidth)
 }
 
 /// Only `FIRST-` and `FIRST-LAST` work with every kind of bucket. For other ranges a bucket may send the whole object.

@@ -32,6 +32,12 @@ pub(super) fn hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> 
     elements(headers, "x-forwarded-for").chain(standard).rev().map(address)
 }
 
+/// For each header that [`hops`] leaves out, the addresses in it, nearest first.
+pub(super) fn other_hops(headers: &HeaderMap) -> [Vec<Option<IpAddr>>; 2] {
+    let standard = parameters(headers, "for").filter(|hop| !hop.is_empty() && headers.contains_key("x-forwarded-for"));
+    [standard.rev().map(address).collect(), elements(headers, "x-real-ip").rev().map(address).collect()]
+}
+
 /// Parses an address that may have brackets and a port.
 fn address(text: &str) -> Option<IpAddr> {
     let parse = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok();

@@ -115,7 +115,7 @@ pub use error::{Overload, RETRY_AFTER_S};
 use identity_headers::IdentityHeaders;
 use names::Mapping;
 use pools::{Pool, RequestPermit};
-use rate_limit::TenantLimiter;
+use rate_limit::ClientLimiter;
 
 /// A request that takes longer than this moves to the waiters pool.
 const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_secs(1);
@@ -151,7 +151,7 @@ struct RequestContext {
     is_encrypted: bool,
     permit: Arc<RequestPermit>,
     /// The client's token buckets, if it has a rate limit.
-    rate_limit: Option<Arc<TenantLimiter>>,
+    rate_limit: Option<ClientLimiter>,
 }
 
 impl RequestContext {

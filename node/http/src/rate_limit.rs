@@ -13,6 +13,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use http::{Method, header};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
+use state::access::AccessControl;
 
 use super::error::{ApiError, Overload};
 use super::fair_share::Tenant;
@@ -91,7 +92,8 @@ pub(super) struct RateLimiter {
 
 #[derive(Debug, Default)]
 struct Tenants {
-    buckets: HashMap<Tenant, Arc<TenantLimiter>>,
+    /// By tenant, and by whether the limit is only observed.
+    buckets: HashMap<(Tenant, bool), Arc<TenantLimiter>>,
     /// By subject, for the tenants beyond [`TENANTS_MAX`].
     overflow: HashMap<String, Arc<TenantLimiter>>,
     last_sweep: Option<Instant>,
@@ -99,7 +101,7 @@ struct Tenants {
 
 /// One tenant's buckets under one limit. A changed limit gets new ones.
 #[derive(Debug)]
-pub(super) struct TenantLimiter {
+struct TenantLimiter {
     tenant: Tenant,
     subject: String,
     limit: RateLimit,
@@ -109,9 +111,70 @@ pub(super) struct TenantLimiter {
     counts: Counts,
 }
 
+/// The buckets of a client. Observing a rule lifts no other, so it can have both.
+#[derive(Clone, Debug)]
+pub(super) struct ClientLimiter {
+    observed: Option<Arc<TenantLimiter>>,
+    enforced: Option<Arc<TenantLimiter>>,
+}
+
+impl ClientLimiter {
+    /// See [`TenantLimiter::charge`].
+    pub(super) fn charge(
+        &self,
+        method: &Method,
+        resource: &Resource,
+        queue_time_max: Duration,
+    ) -> Result<Duration, ApiError> {
+        let limiters = self.observed.iter().chain(&self.enforced);
+        limiters.map(|limiter| limiter.charge(method, resource, queue_time_max)).sum()
+    }
+
+    /// Whether blob bytes must pass through this node, so that they can be paced.
+    pub(super) fn limits_bandwidth(&self) -> bool {
+        self.enforced.as_ref().is_some_and(|limiter| limiter.limit.bandwidth.is_some())
+    }
+
+    /// See [`TenantLimiter::pace`].
+    pub(super) fn pace<E>(
+        self,
+        direction: Charge,
+        pieces: impl Stream<Item = Result<Bytes, E>>,
+    ) -> impl Stream<Item = Result<Bytes, E>> {
+        pace_by(self.enforced, direction, pace_by(self.observed, direction, pieces))
+    }
+}
+
+fn pace_by<E>(
+    limiter: Option<Arc<TenantLimiter>>,
+    direction: Charge,
+    pieces: impl Stream<Item = Result<Bytes, E>>,
+) -> impl Stream<Item = Result<Bytes, E>> {
+    match limiter {
+        Some(limiter) => limiter.pace(direction, pieces).left_stream(),
+        None => pieces.right_stream(),
+    }
+}
+
 impl RateLimiter {
+    /// The buckets of the client `name`. `None` if no rule applies to it.
+    pub(super) fn for_client(
+        &self,
+        permissions: &AccessControl,
+        name: Option<&str>,
+        tenant: impl Fn() -> Tenant,
+    ) -> Option<ClientLimiter> {
+        let open = |(subject, limit): (&str, RateLimit)| self.for_tenant(tenant(), subject, limit);
+        let first = open(permissions.rate_limit(name)?);
+        Some(if first.limit.is_observed {
+            ClientLimiter { observed: Some(first), enforced: permissions.enforced_rate_limit(name).map(open) }
+        } else {
+            ClientLimiter { observed: None, enforced: Some(first) }
+        })
+    }
+
     /// The buckets of `tenant`, to which the limit of `subject` applies.
-    pub(super) fn for_tenant(&self, tenant: Tenant, subject: &str, limit: RateLimit) -> Arc<TenantLimiter> {
+    fn for_tenant(&self, tenant: Tenant, subject: &str, limit: RateLimit) -> Arc<TenantLimiter> {
         let now = clock::now();
         let create = || {
             Arc::new(TenantLimiter {
@@ -125,8 +188,9 @@ impl RateLimiter {
         };
         let mut tenants = self.tenants.lock();
         tenants.sweep(now);
-        let limiter = if tenants.buckets.len() < TENANTS_MAX || tenants.buckets.contains_key(&tenant) {
-            tenants.buckets.entry(tenant.clone()).or_insert_with(create)
+        let key = (tenant.clone(), limit.is_observed);
+        let limiter = if tenants.buckets.len() < TENANTS_MAX || tenants.buckets.contains_key(&key) {
+            tenants.buckets.entry(key).or_insert_with(create)
         } else {
             tenants.overflow.entry(subject.to_owned()).or_insert_with(create)
         };
@@ -158,12 +222,7 @@ impl Tenants {
 
 impl TenantLimiter {
     /// Charges a request, and returns how long it must wait. `queue_time_max` can only shorten the longest wait.
-    pub(super) fn charge(
-        &self,
-        method: &Method,
-        resource: &Resource,
-        queue_time_max: Duration,
-    ) -> Result<Duration, ApiError> {
+    fn charge(&self, method: &Method, resource: &Resource, queue_time_max: Duration) -> Result<Duration, ApiError> {
         let (charge, rate, burst, noun) = match (Charge::of(method, resource), self.limit) {
             (Some(charge @ Charge::Request), RateLimit { requests: Some(rate), .. }) => {
                 (charge, rate, self.limit.request_burst(), "requests")
@@ -192,13 +251,8 @@ impl TenantLimiter {
         })
     }
 
-    /// Whether blob bytes must pass through this node, so that they can be paced.
-    pub(super) fn limits_bandwidth(&self) -> bool {
-        self.limit.bandwidth.is_some() && !self.limit.is_observed
-    }
-
     /// Delays each piece of a blob until the bandwidth limit allows it.
-    pub(super) fn pace<E>(
+    fn pace<E>(
         self: Arc<Self>,
         direction: Charge,
         pieces: impl Stream<Item = Result<Bytes, E>>,

@@ -75,7 +75,17 @@ fn client_address(remote: IpAddr, headers: &HeaderMap, settings: &Settings) -> (
             _ => return (nearest, true),
         }
     }
-    (nearest, settings.is_trusted_proxy(nearest) || settings.is_tcp_proxy(nearest))
+    let is_proxy = settings.is_trusted_proxy(nearest) || settings.is_tcp_proxy(nearest);
+    (nearest, is_proxy || is_disputed(nearest, headers, settings))
+}
+
+/// True if another forwarding header names another client. The proxy wrote one of them, and the client may have written
+/// the other.
+fn is_disputed(client: IpAddr, headers: &HeaderMap, settings: &Settings) -> bool {
+    forwarded::other_hops(headers).into_iter().any(|hops| {
+        let named = hops.into_iter().find(|hop| hop.is_none_or(|hop| !settings.is_trusted_proxy(hop)));
+        named.is_some_and(|named| named != Some(client))
+    })
 }
 
 /// The address to which network grants apply. A proxy's never does, because every client of the proxy shares it.
@@ -128,6 +138,26 @@ mod tests {
             let headers = HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))]);
             let source = RequestSource::new(remote.parse().expect("valid address"), false, &headers, &settings());
             assert_eq!(source.is_client_hidden, is_hidden, "{remote} with {name}: {value}");
+        }
+    }
+
+    #[test]
+    fn headers_that_name_different_clients_hide_the_client() {
+        for (name, value, is_hidden) in [
+            ("forwarded", "for=192.0.2.1", false),
+            ("forwarded", "for=192.0.2.1, for=10.0.0.2", false),
+            ("forwarded", "proto=https", false),
+            ("x-real-ip", "192.0.2.1", false),
+            ("x-real-ip", "10.0.0.2", false),
+            ("forwarded", "for=203.0.113.9", true),
+            ("forwarded", "for=192.0.2.1, for=203.0.113.9", true),
+            ("forwarded", "for=_hidden", true),
+            ("x-real-ip", "203.0.113.9", true),
+        ] {
+            let mut headers = HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))]);
+            headers.insert("x-forwarded-for", HeaderValue::from_static("192.0.2.1"));
+            let source = RequestSource::new([10, 0, 0, 1].into(), false, &headers, &settings());
+            assert_eq!(source.is_client_hidden, is_hidden, "{name}: {value}");
         }
     }
 

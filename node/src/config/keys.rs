@@ -469,9 +469,9 @@ sections! {
         protocol: OtlpProtocol = Set("\"grpc\"");
         /// Fraction of registry requests that are traced, from 0 to 1.
         sample_ratio: Ratio = Set("0.01");
-        /// Continue the trace in a client's `traceparent` header, and follow its sampled flag. If false, the header is
-        /// ignored and `sample_ratio` decides for every request.
-        parent_based: bool = Set("true");
+        /// Continue the trace in a client's `traceparent` header, and follow its sampled flag, even before it logs in.
+        /// If false, the header is ignored and `sample_ratio` decides for every request.
+        parent_based: bool = Set("false");
         /// File of headers for the receiver, such as an API key, with one `Name: value` per line. It is read again for
         /// every export.
         headers_file: Option<PathBuf> = Unset("\"/etc/longshore/otlp-headers\"");

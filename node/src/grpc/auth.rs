@@ -97,7 +97,7 @@ fn authorize(server: &Server, connection: &ConnectionInfo, path: &str) -> Result
 }
 
 /// Authorizes a request to a node without keys. A cluster without mTLS trusts every caller. An unjoined node trusts
-/// local callers.
+/// root and its own user on its machine.
 fn authorize_plaintext(
     server: &Server,
     required: RequiredAccess,
@@ -109,8 +109,8 @@ fn authorize_plaintext(
     if is_insecure || (is_local && is_admin) {
         return Ok(local);
     }
-    let hint = "run the command on that machine, with --node set to its peer address";
-    let message = "this node is not in a cluster yet and only accepts local requests";
+    let hint = "run the command on that machine with sudo, and with --node set to its peer address";
+    let message = "this node is not in a cluster yet and only accepts local requests from root or its own user";
     Err(refuse(Code::PermissionDenied, message, hint))
 }
 

@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::unistd::Uid;
 use node_http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, TLS_HANDSHAKE_BYTE};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
@@ -48,7 +50,7 @@ pub(crate) enum Transport {
     Tls,
     /// Unencrypted TCP.
     Plain {
-        /// The client is on this machine.
+        /// The client is on this machine, and runs as root or as the node's user.
         is_local: bool,
     },
     /// The Unix admin socket, which only the node's user and root can open.
@@ -293,10 +295,24 @@ async fn handshake<K: Fn() -> Option<PeerServer>>(acceptor: &Acceptor<K>, stream
         connection.is_for_transfers = is_for_transfers;
         return Ok(connection);
     }
-    let (remote_ip, local_ip) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
-    let is_local = remote_ip.is_loopback() || remote_ip == local_ip;
-    let info = ConnectionInfo::new(Transport::Plain { is_local }, Caller::default(), remote);
+    let info = ConnectionInfo::new(Transport::Plain { is_local: is_local_owner(&stream)? }, Caller::default(), remote);
     Ok(acceptor.connections.register(Box::pin(stream), info))
+}
+
+/// True if the client could also open the admin socket. A sidecar that relays remote clients has a user of its own.
+fn is_local_owner(stream: &TcpStream) -> io::Result<bool> {
+    let remote = stream.peer_addr()?.ip();
+    if !remote.is_loopback() && remote != stream.local_addr()?.ip() {
+        return Ok(false);
+    }
+    Ok(match tls::tcp_info::peer_user(stream) {
+        Ok(user) => user.map(Uid::from_raw).is_some_and(|user| user.is_root() || user == Uid::effective()),
+        // Where the system never tells, no node could be set up otherwise.
+        Err(error) => matches!(
+            error.raw_os_error().map(Errno::from_raw),
+            None | Some(Errno::ENOENT | Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT | Errno::EOPNOTSUPP)
+        ),
+    })
 }
 
 /// Binds the admin socket. A stale socket file is replaced, but one that another process listens on is not.

@@ -12,6 +12,7 @@ mod console;
 mod corruption;
 mod event_reference;
 mod failover;
+mod false_protections;
 mod fixture;
 mod limits;
 mod listings;

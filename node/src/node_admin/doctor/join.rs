@@ -48,7 +48,7 @@ impl Credentials {
 }
 
 pub(crate) async fn check(server: &Server, request: CheckJoinRequest) -> Result<DiagnoseResponse, Error> {
-    // Any local user may call this method, and must not be able to make a member dial an address.
+    // A caller needs no key for this method, and must not be able to make a member dial an address.
     if server.phase.get().services().is_some() || server.keys().is_some() {
         let hint = "run `cluster-cli doctor` without --join, or select the new node with --node";
         return Err(Error::new(ErrorKind::FailedPrecondition, "this node already belongs to a cluster", hint));

@@ -37,7 +37,17 @@ async fn commands_accept_pasted_names() {
         operator.run(&format!("tags delete {image}.1")).await;
     }
     let (code, errors) = operator.exit_code_and_errors("image show balancer.test/team/api:v1").await;
-    assert!(code == Some(0) && errors.contains("not a known address"), "{errors}");
+    assert!(code != Some(0) && errors.contains("not a known address"), "{errors}");
+    for command in [
+        "tags copy team/api:v1 balancer.test/team/api:prod",
+        "policy set registry.test/team --immutable-tags v*",
+        "gate set registry.test/team --deny high",
+        "grant tests pull registry.test/team",
+    ] {
+        let (code, errors) = operator.exit_code_and_errors(command).await;
+        assert!(code == Some(2) && errors.contains("`team"), "{command}: {errors}");
+    }
+    operator.run("grant tests pull other.test/team").await;
     operator.run("access explain tests team/api:v1 push").await;
     assert_eq!(operator.exit_code_and_errors("access explain * team/api push").await.0, Some(1));
     cluster.finish().await;

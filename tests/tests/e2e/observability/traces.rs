@@ -218,9 +218,11 @@ async fn only_valid_sampled_traceparent_forces_a_trace() {
 
 #[tokio::test]
 #[ignore = "runs by area"]
-async fn traceparent_is_ignored_by_default_and_without_parent_based_sampling() {
+async fn traceparent_is_ignored_by_default() {
     let collector = Collector::start(GRPC, "http").await;
-    for options in [Options::default(), collector.options(&[NEVER_SAMPLE, ("tracing.parent_based", "false")])] {
+    let mut tracing = collector.options(&[NEVER_SAMPLE]);
+    tracing.settings.retain(|(key, _)| *key != "tracing.parent_based");
+    for options in [Options::default(), tracing] {
         let cluster = Cluster::start(1, options).await;
         assert_eq!(ping(&cluster, &traceparent(1)).await, None);
         cluster.finish().await;

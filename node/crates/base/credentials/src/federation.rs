@@ -13,6 +13,37 @@ const CLAIMS_MAX: usize = 32;
 /// Maximum size of the stored JSON.
 const ENCODED_BYTES_MAX: usize = 8 * 1024;
 
+/// Issuers at which anyone can get a token, and their claims that belong to one customer.
+const PUBLIC_ISSUERS: [(&str, &[&str]); 3] = [
+    (
+        "https://token.actions.githubusercontent.com",
+        &[
+            "repository",
+            "repository_id",
+            "repository_owner",
+            "repository_owner_id",
+            "sub",
+            "workflow_ref",
+            "enterprise",
+            "enterprise_id",
+        ],
+    ),
+    (
+        "https://gitlab.com",
+        &["project_path", "project_id", "namespace_path", "namespace_id", "sub", "user_id", "user_login"],
+    ),
+    ("https://accounts.google.com", &["sub", "email", "hd"]),
+];
+
+/// If a stranger's token from `issuer` could have all `required` claims, returns the claims that would prevent that.
+pub fn missing_customer_claims<'a>(
+    issuer: &str,
+    required: impl IntoIterator<Item = &'a String>,
+) -> Option<&'static [&'static str]> {
+    let (_, own) = PUBLIC_ISSUERS.into_iter().find(|(url, _)| *url == issuer.trim_end_matches('/'))?;
+    required.into_iter().all(|name| !own.contains(&name.as_str())).then_some(own)
+}
+
 /// The issuer that an account trusts, and the claims that its ID tokens must contain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Federation {
@@ -48,8 +79,9 @@ impl Federation {
 
     /// True if the token has every required claim.
     pub fn matches_claims(&self, claims: &Claims) -> bool {
+        let is_met = |name: &str, value: &str| claims.has_value(name, value) && !claims.is_unverified(name);
         // Security control: federation-all-claims
-        !self.claims.is_empty() && self.claims.iter().all(|(name, value)| claims.has_value(name, value))
+        !self.claims.is_empty() && self.claims.iter().all(|(name, value)| is_met(name, value))
     }
 }
 
@@ -57,6 +89,37 @@ impl Federation {
 mod tests {
     use super::*;
     use crate::StoredCredential;
+
+    #[test]
+    fn unverified_email_matches_nothing() {
+        let claims = BTreeMap::from([("email".to_owned(), "ada@example.com".to_owned())]);
+        let federation = Federation { issuer: String::new(), audience: String::new(), claims };
+        for (rest, expected) in [
+            ("", true),
+            (r#", "email_verified": true"#, true),
+            (r#", "email_verified": false"#, false),
+            (r#", "email_verified": "false""#, false),
+        ] {
+            let json = format!(r#"{{"sub": "1", "email": "ada@example.com"{rest}}}"#);
+            let claims = Claims::from_userinfo(json.as_bytes(), "1").unwrap();
+            assert_eq!(federation.matches_claims(&claims), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn public_issuer_needs_a_claim_of_one_customer() {
+        for (issuer, claims, expected) in [
+            ("https://token.actions.githubusercontent.com", ["ref", "environment"], false),
+            ("https://token.actions.githubusercontent.com", ["ref", "job_workflow_ref"], false),
+            ("https://token.actions.githubusercontent.com", ["ref", "repository"], true),
+            ("https://gitlab.com/", ["ref", "ref_protected"], false),
+            ("https://gitlab.example.com", ["ref", "ref_protected"], true),
+            ("https://accounts.google.com", ["name", "email_verified"], false),
+        ] {
+            let missing = missing_customer_claims(issuer, &claims.map(str::to_owned));
+            assert_eq!(missing.is_none(), expected, "{issuer} {claims:?}");
+        }
+    }
 
     #[test]
     fn federation_requires_https_issuer_and_claims() {

@@ -19,7 +19,7 @@ mod secret;
 mod signer;
 mod webhook;
 
-pub use federation::Federation;
+pub use federation::{Federation, missing_customer_claims};
 pub use pkce::Pkce;
 pub use secret::{
     PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, StoredCredential, check_password, hash_password, hash_robot_secret,

@@ -200,6 +200,11 @@ impl Claims {
         !self.contains(name) && (is_listed || (name == "groups" && self.has_value("hasgroups", "true")))
     }
 
+    /// True if the issuer says that the user has entered this claim, and that nobody has checked it.
+    pub fn is_unverified(&self, name: &str) -> bool {
+        matches!(name, "email" | "phone_number") && self.has_value(&format!("{name}_verified"), "false")
+    }
+
     /// True if the claim equals `value` or is an array that contains that string. A numeric or boolean claim is
     /// compared in its JSON form.
     ///

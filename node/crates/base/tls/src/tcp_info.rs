@@ -23,8 +23,10 @@ const AF_INET6: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
 const TCP_ESTABLISHED: u32 = 1;
 /// Offsets in `struct inet_diag_msg`, which the attributes follow.
+const STATE_OFFSET: usize = 1;
 const LOCAL_OFFSET: usize = 8;
 const REMOTE_OFFSET: usize = 24;
+const USER_OFFSET: usize = 64;
 const ATTRIBUTES_OFFSET: usize = 72;
 /// The attribute that holds `struct tcp_info`, and offsets in that structure.
 const INET_DIAG_INFO: u16 = 2;
@@ -55,6 +57,27 @@ pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
     let mut micros = None;
     query(stream.local_addr().ok()?, Some(stream.peer_addr().ok()?), &mut |body| micros = min_rtt_us(body)).ok()?;
     micros.map(|micros| Duration::from_micros(micros.into()))
+}
+
+/// The user who owns the other end of a connection. `None` if that end is closed, or is not on this machine. Fails if
+/// the system does not describe connections.
+pub fn peer_user(stream: &TcpStream) -> io::Result<Option<u32>> {
+    let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+    // A peer that has reset the connection has no address.
+    let (Ok(local), Ok(remote)) = (stream.local_addr().map(canonical), stream.peer_addr().map(canonical)) else {
+        return Ok(None);
+    };
+    let mut user = None;
+    let mut read_user = |body: &[u8]| {
+        // The kernel reports a closed socket as root's, and a listener in place of a missing connection.
+        let is_open = body.get(STATE_OFFSET).is_some_and(|state| u32::from(*state) == TCP_ESTABLISHED);
+        user = field(body, USER_OFFSET).map(u32::from_ne_bytes).filter(|_| is_open);
+    };
+    match query(remote, Some(local), &mut read_user) {
+        // A kernel without `tcp_diag` gives the same error, but then also for this end, or for its listener.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => query(local, Some(remote), &mut |_| {}).map(|()| None),
+        result => result.map(|()| user),
+    }
 }
 
 /// The sum over the open connections of a [`SocketGroup`].
@@ -222,6 +245,21 @@ mod tests {
         assert!(stats.retransmitted_bytes > 0 || (stats.sent_packets, stats.lost_packets) == (2, 0), "{stats:?}");
         assert_eq!(stats.congestion_control, rustix::net::sockopt::tcp_congestion(&open[2]).unwrap());
         assert!(round_trip(&open[0]).is_some());
+    }
+
+    #[tokio::test]
+    async fn peer_has_a_user_only_while_its_end_is_open() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client_side = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut server_side, _) = listener.accept().await.unwrap();
+        if !platform::uses_linux_calls() {
+            assert_eq!(peer_user(&server_side).unwrap_err().kind(), io::ErrorKind::Unsupported);
+            return;
+        }
+        assert_eq!(peer_user(&server_side).unwrap(), Some(rustix::process::geteuid().as_raw()));
+        drop(client_side);
+        assert_eq!(server_side.read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(peer_user(&server_side).unwrap(), None);
     }
 
     #[tokio::test]

@@ -297,30 +297,35 @@ impl AccessControl {
         role_grantees(self.principal(name)).iter().filter_map(|grantee| self.roles.get(&**grantee).copied()).max()
     }
 
-    /// Returns the rule that limits a client, and its subject. `name` is `None` for an anonymous client.
+    /// Returns the rule that a client gets, and its subject. `name` is `None` for an anonymous client.
     pub fn rate_limit(&self, name: Option<&str>) -> Option<(&str, RateLimit)> {
+        self.select_rate_limit(name, |_| true)
+    }
+
+    /// The rule that still limits a client whose [`AccessControl::rate_limit`] is only observed.
+    pub fn enforced_rate_limit(&self, name: Option<&str>) -> Option<(&str, RateLimit)> {
+        self.select_rate_limit(name, |limit| !limit.is_observed)
+    }
+
+    /// The account's own rule, or else that of its most generous group, or else the default. A user's robots share the
+    /// user's counters, so their own groups do not count.
+    fn select_rate_limit(&self, name: Option<&str>, counts: fn(&RateLimit) -> bool) -> Option<(&str, RateLimit)> {
         if self.rate_limits.is_empty() {
             return None;
         }
-        let rule = match name {
-            Some(name) => self.account_rate_limit(self.owner_of(name).unwrap_or(name)),
-            None => self.rate_limit_rule(rate_limit::ANONYMOUS),
+        let rule_of = |subject: &str| {
+            let (subject, limit) = self.rate_limits.get_key_value(subject)?;
+            counts(limit).then_some((subject.as_str(), *limit))
         };
-        rule.or_else(|| self.rate_limit_rule(rate_limit::DEFAULT))
-    }
-
-    /// The account's own rule, or else that of its most generous group. A user's robots share the user's counters, so
-    /// their own groups do not count.
-    fn account_rate_limit(&self, account: &str) -> Option<(&str, RateLimit)> {
-        self.rate_limit_rule(account).filter(|_| rate_limit::is_account(account)).or_else(|| {
-            let groups = self.principals.get(account)?.all_groups();
-            let rules = groups.filter_map(|group| self.rate_limit_rule(&format!("{GROUP_PREFIX}{group}")));
-            rules.max_by_key(|(_, limit)| limit.generosity())
-        })
-    }
-
-    fn rate_limit_rule(&self, subject: &str) -> Option<(&str, RateLimit)> {
-        self.rate_limits.get_key_value(subject).map(|(subject, limit)| (subject.as_str(), *limit))
+        let rule = match name.map(|name| self.owner_of(name).unwrap_or(name)) {
+            Some(account) => rule_of(account).filter(|_| rate_limit::is_account(account)).or_else(|| {
+                let groups = self.principals.get(account)?.all_groups();
+                let rules = groups.filter_map(|group| rule_of(&format!("{GROUP_PREFIX}{group}")));
+                rules.max_by_key(|(_, limit)| limit.generosity())
+            }),
+            None => rule_of(rate_limit::ANONYMOUS),
+        };
+        rule.or_else(|| rule_of(rate_limit::DEFAULT))
     }
 
     /// True if the group has members, or if an issuer can give it some.

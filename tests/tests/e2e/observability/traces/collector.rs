@@ -129,6 +129,7 @@ impl Collector {
             ("tracing.endpoint", quoted(&self.endpoint)),
             ("tracing.protocol", quoted(self.protocol)),
             ("tracing.sample_ratio", "1.0".to_owned()),
+            ("tracing.parent_based", "true".to_owned()),
         ];
         settings.extend(extra.iter().map(|(key, value)| (*key, (*value).to_owned())));
         Options { settings, allowed: vec!["trace_export_failed", "trace_spans_dropped"], ..Options::default() }

@@ -208,8 +208,8 @@ async fn only_a_good_newer_database_replaces_the_active_one() {
     source.push_image("db", "2", &cached).await;
     let remote = format!("--url {} --allow-http --allow-network 127.0.0.1", source.url());
     fixture.cli.run(&format!("upstream create hub --prefix cache {remote}")).await;
-    let gate = fixture.cli.json("gate set cache --deny high --dry-run").await.expect("a dry run");
-    assert!(gate[0]["warnings"].to_string().contains("follow the upstream `hub`"), "{gate:?}");
+    let (code, errors) = fixture.cli.exit_code_and_errors("gate set cache --deny high --dry-run").await;
+    assert!(code != Some(0) && errors.contains("follow the upstream `hub`"), "{errors}");
     fixture.cli.run("scan database set cache/db:2").await;
     let old = worker.check(days_ago(9), None).await;
     let layer = cached.blobs[1].digest();

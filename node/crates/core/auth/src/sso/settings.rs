@@ -111,7 +111,7 @@ impl Issuer {
     /// The first claim that is known to keep the user from logging in. Also check [`Issuer::withheld_claim`].
     pub(super) fn unmet_claim(&self, claims: &Claims) -> Option<&str> {
         let is_met = |name: &str, values: &[String]| {
-            !is_unverified(claims, name) && values.iter().any(|value| self.has_value(claims, name, value))
+            !claims.is_unverified(name) && values.iter().any(|value| self.has_value(claims, name, value))
         };
         let mut known = self.settings.required_claims.iter().filter(|(name, _)| !claims.is_withheld(name));
         known.find(|(name, values)| !is_met(name, values)).map(|(name, _)| name.as_str())
@@ -124,7 +124,7 @@ impl Issuer {
 
     pub(super) fn groups(&self, claims: &Claims) -> BTreeSet<String> {
         let name = &self.settings.groups_claim;
-        let mappings = self.row.group_mappings.iter().filter(|_| !is_unverified(claims, name));
+        let mappings = self.row.group_mappings.iter().filter(|_| !claims.is_unverified(name));
         mappings.filter(|(value, _)| self.has_value(claims, name, value)).map(|(_, group)| group.clone()).collect()
     }
 
@@ -137,7 +137,7 @@ impl Issuer {
                  that for all users by repeating `cluster-cli sso create` with `--replace --username-claim {}`",
                 if claims.text("email").is_some() { "email" } else { "CLAIM" }
             )),
-            Some(_) if is_unverified(claims, claim) => {
+            Some(_) if claims.is_unverified(claim) => {
                 Err("the identity provider has not verified your email address".to_owned())
             }
             Some(name) if is_operator_name(name) => Ok(name),
@@ -146,10 +146,6 @@ impl Issuer {
             }
         }
     }
-}
-
-fn is_unverified(claims: &Claims, name: &str) -> bool {
-    name == "email" && claims.has_value("email_verified", "false")
 }
 
 #[cfg(test)]

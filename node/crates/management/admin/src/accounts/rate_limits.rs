@@ -90,10 +90,6 @@ fn warnings(access: &AccessControl, subject: &str, limit: &RateLimit) -> Vec<Str
     if limit.is_unlimited() {
         warnings.push(format!("this rule sets no limit, so it exempts `{subject}` from rate limits"));
     }
-    let has_enforced_default = access.rate_limits.get(DEFAULT).is_some_and(|default| !default.is_observed);
-    if limit.is_observed && subject != DEFAULT && has_enforced_default {
-        warnings.push(format!("while this rule is observed, the default rule does not limit `{subject}` either"));
-    }
     warnings
 }
 
@@ -108,6 +104,8 @@ pub fn list(services: &Services, request: ListRateLimitsRequest) -> Result<ListR
         let hint = "name a user or robot from `cluster-cli access show`, or `anonymous`";
         return Err(Error::invalid(format!("there is no user or robot `{client:.200}`"), hint));
     }
-    let rule = access.rate_limit(is_account(&client).then_some(client.as_str()));
-    Ok(ListRateLimitsResponse { limits: Vec::from_iter(rule.map(|(subject, limit)| to_message(subject, limit))) })
+    let account = is_account(&client).then_some(client.as_str());
+    let observed = access.rate_limit(account).filter(|(_, limit)| limit.is_observed);
+    let rules = observed.into_iter().chain(access.enforced_rate_limit(account));
+    Ok(ListRateLimitsResponse { limits: rules.map(|(subject, limit)| to_message(subject, limit)).collect() })
 }

@@ -154,6 +154,9 @@ fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(rows::SsoIssuer, Setti
     if let Some((_, message)) = checks.iter().find(|(is_valid, _)| !is_valid) {
         return Err(Error::invalid(message, HELP_HINT));
     }
+    if !request.allow_anyone {
+        super::trust::check_claims(&url, claims.iter().map(|claim| &claim.name))?;
+    }
     let mut required_claims = BTreeMap::<_, Vec<_>>::new();
     claims.into_iter().for_each(|SsoClaim { name, value }| required_claims.entry(name).or_default().push(value));
     let settings = Settings {

@@ -41,6 +41,13 @@ fn mtls_required() -> Error {
     Error::precondition("this cluster does not use mTLS: anyone who can reach a node has full access", hint)
 }
 
+/// Refuses required claims with which any customer of a public identity provider could log in.
+pub(crate) fn check_claims<'a>(issuer: &str, required: impl IntoIterator<Item = &'a String>) -> Result<(), Error> {
+    let Some(missing) = credentials::missing_customer_claims(issuer, required) else { return Ok(()) };
+    let message = format!("anyone with an account at {issuer} can get a token with these claims");
+    Err(Error::invalid(message, format!("also require one of these claims: {}", missing.join(", "))))
+}
+
 fn parse_role(text: &str) -> Result<Role, Error> {
     Role::parse(text).ok_or_else(|| Error::invalid(format!("unknown role `{text}`"), "use view, operate or own"))
 }
@@ -190,10 +197,11 @@ pub async fn bind_oidc(
 ) -> Result<BindOidcResponse, Error> {
     let BindOidcRequest { name, role, kept: credential, pass: secret_hash } = request;
     let keys = services.metadata.keys().ok_or_else(mtls_required)?;
-    if Federation::decode(&credential).is_none_or(|login| login.audience.is_empty()) {
+    let Some(login) = Federation::decode(&credential).filter(|login| !login.audience.is_empty()) else {
         let hint = "pass --issuer https://…, --client-id, and --claim values that uniquely identify the operator";
         return Err(Error::invalid("issuer URL, client id and claims are required", hint));
-    }
+    };
+    check_claims(&login.issuer, login.claims.keys())?;
     let malformed = || Error::invalid("the login token id must be 32 bytes long", VERSION_HINT);
     let secret_hash = InvitationId::from_slice(&secret_hash).ok_or_else(malformed)?;
     let change = AuthChange::BindOidc { name, role: parse_role(&role)?, oidc_config: credential, secret_hash };

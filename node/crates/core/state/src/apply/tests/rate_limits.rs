@@ -59,6 +59,23 @@ fn own_rule_overrides_the_most_generous_group_and_then_the_default() {
 }
 
 #[test]
+fn observed_rule_lifts_no_enforced_rule() {
+    let mut fixture = setup();
+    let observed = RateLimit { is_observed: true, ..per_hour(999) };
+    for (command, expected) in [
+        (set("dev", observed), None),
+        (set("*", per_hour(900)), Some("*")),
+        (set("@b", observed), Some("*")),
+        (set("@a", per_hour(20)), Some("@a")),
+    ] {
+        fixture.run_ok(command);
+        assert_eq!(subject(&fixture, Some("dev")), "dev");
+        let access = fixture.view().access().unwrap();
+        assert_eq!(access.enforced_rate_limit(Some("dev")).map(|(subject, _)| subject), expected);
+    }
+}
+
+#[test]
 fn anonymous_clients_have_the_default_until_they_get_a_rule() {
     let mut fixture = setup();
     for name in ["*", "anonymous"] {

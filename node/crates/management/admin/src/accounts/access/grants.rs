@@ -100,6 +100,10 @@ fn validate(context: &Context, grantee: &str, grant: &Grant) -> Result<(), Error
         let message = "--tags cannot limit `admin`, because an admin can grant any tag";
         return Err(Error::invalid(message, "grant push or delete with --tags, or admin without it"));
     }
+    if !grant.tags.is_empty() && !grant.actions.is_empty() && !grant.actions.push && !grant.actions.delete {
+        let message = "--tags limits only push and delete, so this grant would cover every tag";
+        return Err(Error::invalid(message, "leave out --tags, or copy those images to a repository of their own"));
+    }
     if !context.has_role(Role::Own) && allows_anonymous_writes(grantee, grant.actions) {
         let message = "letting clients write without a login needs the role `own`";
         let hint = "ask an owner of the cluster, or grant to a user, robot or group";
@@ -127,9 +131,6 @@ pub async fn warnings(
         let warning =
             public.map(|public| format!("the grant to * on `{public}` still allows pulls from every network"));
         plan = plan.warn(WarningCode::Exposure, warning);
-    }
-    if !grant.tags.is_empty() && !grant.actions.push && !grant.actions.delete {
-        plan = plan.warn(WarningCode::NoEffect, ["tags limit only push and delete; every tag can be pulled"]);
     }
     if let Some(team) = access.namespace_of(grantee).filter(|team| !covers(team, prefix) && !grant.actions.is_empty()) {
         plan = plan.warn(WarningCode::Exposure, [format!("the admins of `{team}` decide who can use this grant")]);

@@ -83,6 +83,9 @@ fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrinci
             "invalid credential: expected an argon2id hash, a robot secret, or an https:// issuer URL with claims";
         return Err(Error::invalid(message, VERSION_HINT));
     }
+    if let Some(login) = credential.as_deref().and_then(Federation::decode) {
+        crate::accounts::trust::check_claims(&login.issuer, login.claims.keys())?;
+    }
     let has_password = credential.as_ref().is_some_and(|credential| StoredCredential(credential).is_slow_to_verify());
     if has_password && !is_operator_name(&name) {
         if !is_user_name(&name) {

@@ -120,6 +120,7 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         let mut response = SetGateResponse { settings: gate.clone().map(to_message), ..Default::default() };
         let command = |name| CliCommand::new(name).prefix(&prefix).flag_if(is_team, "--team");
         let plan = if let Some(gate) = &gate {
+            check_effective(context.view(), &prefix, gate)?;
             let old = context.view().gate(&id)?.map(|row| options(&to_message(row.gate)));
             let new = options(&to_message(gate.clone()));
             if context.is_dry_run() {
@@ -143,6 +144,14 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         }
         Ok(revision)
     }
+}
+
+/// Refuses a gate that would never check an image.
+fn check_effective(view: &View, prefix: &str, gate: &rows::Gate) -> Result<(), Error> {
+    let cache = view.upstreams()?.into_iter().find(|cache| covers(&cache.prefix, prefix));
+    let Some(cache) = cache.filter(|_| !gate.pulls) else { return Ok(()) };
+    let cause = format!("the tags in {} follow the upstream `{}`", describe_prefix(prefix), cache.name);
+    Err(Error::invalid(format!("this gate would refuse nothing, because {cause}"), "add --pulls"))
 }
 
 fn options(gate: &GateSettings) -> Settings {
@@ -189,12 +198,6 @@ fn warnings(view: &View, id: &str, gate: Option<&rows::Gate>) -> Result<Vec<Stri
     let Some(gate) = gate else { return Ok(warnings) };
     if !prefix.is_empty() && view.next_repository_under(prefix, None)?.is_none() {
         warnings.push(format!("there is no repository under {scope} yet"));
-    }
-    if !gate.pulls
-        && let Some(cache) = view.upstreams()?.into_iter().find(|cache| covers(&cache.prefix, prefix))
-    {
-        let cause = format!("the tags in {scope} follow the upstream `{}`", cache.name);
-        warnings.push(format!("{cause}, so only a gate with --pulls has an effect there"));
     }
     if gate.observe {
         return Ok(warnings);
