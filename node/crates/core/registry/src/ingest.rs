@@ -2,12 +2,14 @@
 //! the state machine which upstream or import job they belong to.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use blobs::handle::{ByteStream, CommittedBlob, SessionKey, Spool, UploadError, VerifiedSpool};
 use boxed::boxed;
 use bytes::Bytes;
 use consensus::{Origin, ProposeError};
-use domain::{Blake3Root, Digest, Reference, RepositoryName, Revision, Tag};
+use domain::{Blake3Root, ByteRange, Digest, Reference, RepositoryName, Revision, Tag};
+use futures_util::TryStreamExt as _;
 use runtime::{TaskKind, Tasks};
 use state::outcome::Refusal;
 use state::{Command, view};
@@ -21,6 +23,7 @@ pub use replication::handle::{DeferredFetch, FetchError};
 
 /// A larger blob is checked against its quotas before it is downloaded.
 const PRECHECK_BYTES_MIN: u64 = 1024 * 1024;
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -241,6 +244,29 @@ impl Ingester {
     /// The size of a blob that a new manifest of the repository can rely on, according to the local state.
     pub fn blob_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {
         Ok(blob::find_reusable(&self.metadata.reads.local_view()?, repository, digest)?.map(|row| row.size))
+    }
+
+    /// The contents of a small blob. `None` if the repository lacks it, or if it has more than `bytes_max`.
+    #[boxed]
+    pub async fn read_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let row = {
+            let view = self.metadata.reads.local_view()?;
+            if view.contains_blob(repository, &digest)? { view.blob(&digest)? } else { None }
+        };
+        let Some(row) = row.filter(|row| (1..=bytes_max).contains(&row.size)) else { return Ok(None) };
+        let range = ByteRange { start: 0, end: row.size };
+        let reading = async {
+            let chunks = self.replication.read_for_job(digest, row, range).await?;
+            chunks.map_ok(|chunk| chunk.to_vec()).try_concat().await
+        };
+        let failed = |cause: &dyn std::fmt::Display| Error::Source { detail: format!("cannot read {digest}: {cause}") };
+        let read = tokio::time::timeout(READ_TIMEOUT, reading).await.map_err(|elapsed| failed(&elapsed))?;
+        read.map(Some).map_err(|error: FetchError| failed(&error))
     }
 
     /// True if no replica of the blob is intact. Other nodes are contacted only if this one knows of damage.

@@ -52,6 +52,7 @@ pub(crate) mod scan;
 mod sites;
 mod stores;
 pub(crate) mod surplus;
+pub(crate) mod tag_rank;
 mod tags;
 mod takeover;
 mod team;

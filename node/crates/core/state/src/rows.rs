@@ -339,6 +339,20 @@ pub struct TagRow {
     pub actor: String,
     /// The region that received the request.
     pub region: RegionId,
+    pub order: TagOrder,
+}
+
+/// What tells retention how new a tag is, unless a client has pushed it again. Only `Log` exists below format level 21.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TagOrder {
+    #[default]
+    Log = 0,
+    /// The tag was imported, and its time is the date of its push or build.
+    Date = 1,
+    /// The tag was imported without a date.
+    Unknown = 2,
+    /// A restore has put the tag back in its place in the log's order.
+    Replayed = 3,
 }
 
 /// One entry of a tag's history.

@@ -99,6 +99,12 @@ impl Entry {
         Entry { media_type, digest: digest.to_string(), size, annotations }
     }
 
+    /// For a tag whose push time is unknown.
+    pub fn undated(mut self) -> Entry {
+        self.annotations.iter_mut().for_each(|annotations| annotations.pushed_at_ms = None);
+        self
+    }
+
     /// An entry for a manifest that a source has outside its index. `name` is a whole reference.
     pub fn unlisted(digest: Digest, name: Option<&str>) -> Entry {
         let annotations = Annotations { image: name.map(str::to_owned), ..Annotations::default() };

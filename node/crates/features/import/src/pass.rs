@@ -5,6 +5,7 @@
 
 mod blob;
 mod changes;
+mod date;
 mod document;
 mod download;
 mod export;
@@ -210,7 +211,7 @@ impl Pass {
                 }
                 self.await_images(&mut running, self.job.settings.options.concurrency() - 1).await?;
                 running.positions.insert(position, preceding);
-                // Retention ranks tags by the order of their puts, so tags with known times take turns.
+                // Retention ranks restored tags by the order of their puts, so tags with known times take turns.
                 let done = CancellationToken::new();
                 let turn = entry.modified_ms.and_then(|_| previous.replace(done.clone()));
                 running.tasks.spawn(self.clone().run_image(repository.clone(), entry, turn, done));

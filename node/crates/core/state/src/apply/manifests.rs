@@ -10,7 +10,7 @@ use super::immutability::Immutability;
 use super::validate_put::{ValidatedPut, validate_put};
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{Ingest, PutManifest};
-use crate::level::{AUDIT_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
+use crate::level::{AUDIT_LEVEL, SAFE_DEFAULTS_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Manifest};
 use crate::table::Error;
@@ -41,7 +41,10 @@ impl ApplyContext<'_> {
         // Validation is complete. The command cannot be refused after this point.
         let mut revision = self.store_manifest(put, &validated)?;
         self.protect_children(put)?;
-        self.record_use(&put.repository, &put.digest)?;
+        // An import copies in any order, so eviction ranks its images by their dates.
+        if !self.is_bulk_import() || self.meta.format_level < SAFE_DEFAULTS_LEVEL {
+            self.record_use(&put.repository, &put.digest)?;
+        }
         let event = |kind| EventData {
             media_type: put.media_type.clone(),
             size: Some(put.body.len() as u64),

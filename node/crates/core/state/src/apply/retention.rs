@@ -13,6 +13,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::attached_tags::attached_image;
 use super::deployments::Deployments;
+use super::tag_rank::Rank;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{Command, ExpireRequest};
 use crate::level::{IN_USE_LEVEL, PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
@@ -244,12 +245,12 @@ impl ApplyContext<'_> {
         check_limit(LimitKind::RetainedTags, newest.len(), self.rules.retained_tags_max)?;
         let changes_before = self.state.changes();
         let evaluator = RetentionEvaluator::new(self.state, repository)?;
-        let mut newer = BTreeSet::new();
-        for tag in newest {
+        let mut newer = Vec::new();
+        for tag in BTreeSet::from_iter(newest) {
             if let Some(row) = self.state.tag(repository, tag)?
                 && attached_image(self.state, repository, tag, &row.digest)?.is_none()
             {
-                newer.insert((last_push(self.state, repository, tag, &row)?, tag));
+                newer.push(Rank::of(self.state, repository, tag, &row)?);
             }
         }
         let rows_max = self.rules.command_rows_max as u64;
@@ -261,9 +262,8 @@ impl ApplyContext<'_> {
             }
             let is_same = |row: &TagRow| row.revision == *revision || is_active(Bug::TrustLook);
             let Some(row) = self.state.tag(repository, tag)?.filter(is_same) else { continue };
-            let pushed = last_push(self.state, repository, tag, &row)?;
-            let newer_count = newer.iter().filter(|other| **other > (pushed, tag)).count();
-            let is_among_last = evaluator.retention.last.is_some_and(|last| newer_count < last as usize);
+            let rank = Rank::of(self.state, repository, tag, &row)?;
+            let is_among_last = evaluator.retention.last.is_some_and(|last| !rank.is_displaced_by(&newer, last));
             let is_kept = !is_active(Bug::TrustLook) && is_among_last
                 || evaluator.should_keep_tag(self.state, repository, tag, &row)?;
             if is_kept && !evaluator.should_delete_orphan(self.state, repository, tag, &row)? {

@@ -33,7 +33,8 @@ impl ApplyContext<'_> {
         }
         match to {
             Some(digest) => {
-                let row = TagRow { digest: *digest, revision: self.index, at_ms, actor: actor.clone(), region };
+                let order = self.tag_order()?;
+                let row = TagRow { digest: *digest, revision: self.index, at_ms, actor: actor.clone(), region, order };
                 self.state.put(space::tag(repository, tag), &row)?;
                 self.state.put(space::tagged(repository, digest, tag), &Marker)?;
                 self.remove_entry(repository, &Item::tag(digest, tag))?;

@@ -20,7 +20,7 @@ pub enum Ingest {
         job: String,
         /// The worker's fencing token.
         claim: Revision,
-        /// Unix time of the push to the source, if known.
+        /// Unix time of the push to the source, or else of the build, if known.
         source_ms: Option<u64>,
         /// The tags cause `region-ready` events (format level 14 and later).
         is_announced: bool,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use domain::{Digest, RegionId, ReplicaId, Revision};
 
 use crate::codec::{DecodeError, Field as _, Reader, Row, Writer, impl_row};
-use crate::rows::{Blob, BlobEntry, Manifest, Referrer, Repository, TagMove, TagRow};
+use crate::rows::{Blob, BlobEntry, Manifest, Referrer, Repository, TagMove, TagOrder, TagRow};
 
 impl_row!(Repository { created, manifests, tags, blob_entries });
 
@@ -56,7 +56,45 @@ impl Row for BodyRow {
 
 impl_row!(BlobEntry { present, references, unreferenced_since_ms });
 
-impl_row!(TagRow { digest, revision, at_ms, actor, region });
+impl Row for TagRow {
+    /// Version 2 appends the order.
+    fn version(&self) -> u8 {
+        if self.order == TagOrder::Log { 1 } else { 2 }
+    }
+
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let row = Self::read(reader)?;
+        let order = match reader.u8()? {
+            1 => TagOrder::Date,
+            2 => TagOrder::Unknown,
+            3 => TagOrder::Replayed,
+            _ => return Err(DecodeError("unknown order of a tag")),
+        };
+        Ok(TagRow { order, ..row })
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.digest(&self.digest);
+        self.revision.write_field(writer);
+        writer.u64(self.at_ms);
+        writer.str(&self.actor);
+        self.region.write_field(writer);
+        if self.order != TagOrder::Log {
+            writer.u8(self.order as u8);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(TagRow {
+            digest: Digest::read_field(reader)?,
+            revision: Revision::read_field(reader)?,
+            at_ms: reader.u64()?,
+            actor: String::read_field(reader)?,
+            region: RegionId::read_field(reader)?,
+            order: TagOrder::Log,
+        })
+    }
+}
 
 /// A tag history entry. `number` is a sequence number from 1, which gives the history's length without counting rows.
 #[derive(Clone, Debug, PartialEq, Eq)]

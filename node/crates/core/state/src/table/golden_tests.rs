@@ -27,7 +27,8 @@ use crate::outcome::{Outcome, Refusal};
 use crate::rows::{
     Actions, AuditChain, AuditRetention, Blob, BlobEntry, CaRow, Decommission, DnsMember, DnsZone, EndedSessions,
     Grant, Manifest, MemberState, Meta, Placement, PlacementMove, Policy, Pulls, Quota, QuotaRow, RemovedItem,
-    Repository, RepositoryPulls, Retention, RetentionRow, SsoIssuer, SsoUser, TagRow, TokenPurpose, Usage, UsageCursor,
+    Repository, RepositoryPulls, Retention, RetentionRow, SsoIssuer, SsoUser, TagOrder, TagRow, TokenPurpose, Usage,
+    UsageCursor,
 };
 
 const DIGEST: Digest = Digest::Sha256([0x11; 32]);
@@ -132,7 +133,7 @@ fn repository_rows(lines: &mut GoldenLines) {
     let entry = BlobEntry { present: true, references: 0, unreferenced_since_ms: Some(60_000) };
     lines.row("link", &space::blob_entry(&name, &DIGEST), &entry);
     let (revision, at_ms, region) = (Revision(9), 1_700_000_000_000, RegionId(1));
-    let row = TagRow { digest: DIGEST, revision, at_ms, actor: actor(), region };
+    let row = TagRow { digest: DIGEST, revision, at_ms, actor: actor(), region, order: TagOrder::Log };
     lines.row("tag", &space::tag(&name, &tag), &row);
     lines.row("tagged", &space::tagged(&name, &DIGEST, &tag), &Marker);
     let row = TagMoveRow { number: 7, digest: Some(DIGEST), at_ms, actor: actor(), region };

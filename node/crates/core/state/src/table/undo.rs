@@ -9,7 +9,7 @@ use super::remote::LastUse;
 use super::retention::{RenewalRow, TimestampRow};
 use super::space::{KeyBuilder, Space};
 use super::trash::Item;
-use crate::codec::{Row as _, impl_row};
+use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
 use crate::rows::{RetentionRow, TagRow};
 
 /// The rows that were deleted with a trashed item. Items that were deleted below `SAFETY_LEVEL` have none.
@@ -42,7 +42,50 @@ pub(crate) struct Hold {
     pub(crate) rules: [u8; 32],
 }
 
-impl_row!(UndoRow { is_automatic, is_whole, tag, renewal, pulled, untagged, last_use, hold });
+impl UndoRow {
+    fn read_with(
+        reader: &mut Reader<'_>,
+        read_tag: fn(&mut Reader<'_>) -> Result<TagRow, DecodeError>,
+    ) -> Result<Self, DecodeError> {
+        Ok(UndoRow {
+            is_automatic: reader.bool()?,
+            is_whole: reader.bool()?,
+            tag: reader.option(read_tag)?,
+            renewal: Field::read_field(reader)?,
+            pulled: Field::read_field(reader)?,
+            untagged: Field::read_field(reader)?,
+            last_use: Field::read_field(reader)?,
+            hold: Field::read_field(reader)?,
+        })
+    }
+}
+
+impl Row for UndoRow {
+    /// That of the tag's row.
+    fn version(&self) -> u8 {
+        self.tag.as_ref().map_or(1, TagRow::version)
+    }
+
+    fn read_version_2(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        UndoRow::read_with(reader, TagRow::read_version_2)
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        writer.bool(self.is_automatic);
+        writer.bool(self.is_whole);
+        self.tag.write_field(writer);
+        self.renewal.write_field(writer);
+        self.pulled.write_field(writer);
+        self.untagged.write_field(writer);
+        self.last_use.write_field(writer);
+        self.hold.write_field(writer);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        UndoRow::read_with(reader, TagRow::read)
+    }
+}
+
 impl_row!(RestoredRow { revision, hold });
 impl_row!(Hold { until_ms, rules });
 

@@ -8,6 +8,7 @@ use crate::apply::attached_tags::attached_image;
 use crate::apply::deployments::Deployments;
 use crate::apply::immutability::Immutability;
 use crate::apply::retention::{RetentionEvaluator, last_push};
+use crate::apply::tag_rank::{Age, Rank};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, RetentionRow, TagRow};
 use crate::table::policy::ReadPolicies as _;
@@ -97,7 +98,11 @@ impl<'a> Predictor<'a> {
             return Ok(if self.can_evict || is_suspended { TagExpiry::Unknown } else { TagExpiry::Never });
         }
         let pushed = last_push(&view.rows, repository, tag, row)?;
-        if !self.ranking.is_displaced(evaluator.retention.last, pushed, tag) {
+        let rank = Rank::of(&view.rows, repository, tag, row)?;
+        if rank.age == Age::Unknown && evaluator.retention.last.is_some() {
+            return Ok(if self.can_evict { TagExpiry::Unknown } else { TagExpiry::Never });
+        }
+        if !self.ranking.is_displaced(evaluator.retention.last, &rank) {
             return Ok(if self.is_ranking_complete { TagExpiry::WhenDisplaced } else { TagExpiry::Unknown });
         }
         if !evaluator.should_keep_tag(&view.rows, repository, tag, row)? {

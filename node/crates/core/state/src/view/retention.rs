@@ -1,12 +1,11 @@
 //! Reads quotas, retention policies and the removal log, and scans repositories for expired content.
 
-use std::collections::BTreeSet;
-
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
 use crate::apply::attached_tags::attached_image;
-use crate::apply::retention::{RetentionEvaluator, is_referenced, last_push};
+use crate::apply::retention::{RetentionEvaluator, is_referenced};
+use crate::apply::tag_rank::{Newest, Rank};
 use crate::command::ExpireRequest;
 use crate::rows::{Manifest, QuotaRow, Removal, Retention, RetentionRow, TagRow};
 use crate::table::policy::ReadPolicies as _;
@@ -135,8 +134,8 @@ pub fn scan_retention(
 #[derive(Clone, Debug)]
 pub struct RetentionScan {
     repository: RepositoryName,
-    /// The newest tags at the start, by their last push. Later pushes can only make more tags expire.
-    newest: BTreeSet<(Revision, Tag)>,
+    /// The newest tags at the start, newest first. Later pushes can only make more tags expire.
+    newest: Vec<Rank>,
     last_tag: Option<Tag>,
     last_manifest: Option<Digest>,
     has_more: bool,
@@ -150,7 +149,7 @@ impl RetentionScan {
         rows_max: usize,
     ) -> Result<RetentionScan, Error> {
         let keep_count = read()?.retention(repository)?.1.retention.last.map_or(0, |last| last as usize);
-        let mut newest = BTreeSet::new();
+        let mut newest = Newest::new(keep_count);
         let mut after: Option<Tag> = None;
         for size in page_sizes(if keep_count == 0 { 0 } else { rows_max }) {
             let view = read()?;
@@ -158,10 +157,7 @@ impl RetentionScan {
             after = page.get(size - 1).map(|(tag, _)| tag.clone());
             for (tag, row) in page {
                 if attached_image(&view.rows, repository, &tag, &row.digest)?.is_none() {
-                    newest.insert((last_push(&view.rows, repository, &tag, &row)?, tag));
-                }
-                if newest.len() > keep_count {
-                    newest.pop_first();
+                    newest.insert(Rank::of(&view.rows, repository, &tag, &row)?);
                 }
             }
             if after.is_none() {
@@ -169,7 +165,7 @@ impl RetentionScan {
             }
         }
         let repository = repository.clone();
-        Ok(RetentionScan { repository, newest, last_tag: None, last_manifest: None, has_more: true })
+        Ok(RetentionScan { repository, newest: newest.finish(), last_tag: None, last_manifest: None, has_more: true })
     }
 
     /// False once [`RetentionScan::advance`] has reached the end of the repository.
@@ -188,7 +184,7 @@ impl RetentionScan {
         self.has_more = false;
         let mut found = RetentionCandidates::default();
         if evaluator.retention.can_expire() {
-            found.newest = self.newest.iter().rev().map(|(_, tag)| tag.clone()).collect();
+            found.newest = self.newest.iter().map(|rank| rank.tag.clone()).collect();
             found.tags = self.scan_tags(&read, &evaluator, rows_max, limit)?;
         }
         if evaluator.retention.untagged_ms.is_some() {
@@ -198,9 +194,8 @@ impl RetentionScan {
     }
 
     /// True if at least `keep_count` tags are newer.
-    pub(super) fn is_displaced(&self, keep_count: Option<u32>, pushed: Revision, tag: &Tag) -> bool {
-        let is_older = self.newest.first().is_some_and(|first| (pushed, tag) < (first.0, &first.1));
-        keep_count.is_none_or(|count| is_older && self.newest.len() >= count as usize)
+    pub(super) fn is_displaced(&self, keep_count: Option<u32>, rank: &Rank) -> bool {
+        keep_count.is_none_or(|count| rank.is_displaced_by(&self.newest, count))
     }
 
     fn scan_tags(
@@ -223,10 +218,10 @@ impl RetentionScan {
                     break;
                 }
                 self.last_tag = Some(tag.clone());
-                let pushed = last_push(&view.rows, &self.repository, &tag, &row)?;
+                let rank = Rank::of(&view.rows, &self.repository, &tag, &row)?;
                 if evaluator.should_delete_orphan(&view.rows, &self.repository, &tag, &row)? {
                     orphans.push((tag, row));
-                } else if self.is_displaced(evaluator.retention.last, pushed, &tag)
+                } else if self.is_displaced(evaluator.retention.last, &rank)
                     && !evaluator.should_keep_tag(&view.rows, &self.repository, &tag, &row)?
                 {
                     expired.push((tag, row));

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use domain::media_type::is_schema1;
 use domain::{Digest, RegionId, RepositoryName, Revision};
 
 use super::{Error, View};
 use crate::access::covers;
-use crate::apply::scan::images::initial_scan;
+use crate::apply::scan::images::{NOT_AN_IMAGE, initial_scan};
 use crate::rows::{
     DatabaseCandidate, ImageScan, PackageSet, ScanCounts, ScanDatabase, ScanException, ScanJob, ScanJobId, ScanJobKind,
     ScanLease, ScanPriority, ScanWorker,
@@ -46,6 +47,13 @@ impl View {
     /// True for a live manifest that gets a scan row while scanning is on. Parses its body.
     pub fn is_scan_subject(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
         Ok(initial_scan(&self.rows, repository, digest)?.is_some())
+    }
+
+    /// True for a live manifest that is a container image, and not a chart or another artifact. Parses its body.
+    pub fn is_container_image(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        let Some(scan) = initial_scan(&self.rows, repository, digest)? else { return Ok(false) };
+        Ok(scan.reason != NOT_AN_IMAGE
+            || self.manifest(repository, digest)?.is_some_and(|row| is_schema1(&row.media_type)))
     }
 
     pub fn package_set(&self, repository: &RepositoryName, packages: &Digest) -> Result<Option<PackageSet>, Error> {

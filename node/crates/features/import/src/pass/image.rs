@@ -37,6 +37,8 @@ struct ImageCopy<'a> {
     repository: &'a Repository,
     /// The first manifest that any attempt fetched. Retries would otherwise spend a scarce rate limit on it.
     first: &'a OnceLock<Document>,
+    /// When the tag was pushed to the source. It also dates the parts that have no time of their own.
+    modified_ms: Option<u64>,
     walk: Walk<OpenManifest>,
     /// Each with its subject.
     known_referrers: HashSet<(Reference, Digest)>,
@@ -92,6 +94,7 @@ pub(super) async fn visit(
         pass,
         repository,
         first,
+        modified_ms: entry.modified_ms,
         walk: Walk::new(LIMITS),
         known_referrers: HashSet::new(),
         pending_referrers: Vec::new(),
@@ -441,7 +444,14 @@ impl ImageCopy<'_> {
                 tags: tag.into_iter().collect(),
                 condition,
             };
-            Box::pin(pass.services.ingester.put_manifest(pass.origin(document.modified_ms), manifest)).await?;
+            let date_ms = match document.modified_ms.or(self.modified_ms) {
+                // A restore keeps the order of its export, in which a tag without a time has no place.
+                None if !pass.job.settings.options.restore => {
+                    Box::pin(pass.build_date(&manifest.repository, document)).await?
+                }
+                known_ms => known_ms,
+            };
+            Box::pin(pass.services.ingester.put_manifest(pass.origin(date_ms), manifest)).await?;
             self.writes += 1;
             if is_new_tag {
                 pass.safeguards.record_new_tag(pass.job.progress.passes == 0, pass.services.cluster_time_ms()?);

@@ -11,8 +11,9 @@ use super::{check_fence, require};
 use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError};
 use crate::command::{Command, Ingest, PutManifest, ReplicaRef, TrashChange};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::{Outcome, Refusal, RemoteRefusal};
-use crate::rows::{TagRow, TrashAction};
+use crate::rows::{TagOrder, TagRow, TrashAction};
 use crate::table::content::TagMoveRow;
 use crate::table::read::{ReadState, decode};
 use crate::table::remote::{ReadRemotes as _, restore_point};
@@ -87,6 +88,9 @@ impl ApplyContext<'_> {
         let Some(mut row) = self.state.tag(repository, tag)? else { return Ok(()) };
         if is_restored(self.state, &row.actor, row.revision, last_push(self.state, repository, tag, &row)?)? {
             row.actor = self.authorship()?.1;
+            if self.meta.format_level >= SAFE_DEFAULTS_LEVEL {
+                row.order = TagOrder::Replayed;
+            }
         } else if importer(self.state, repository, (tag, &row))?.is_none() {
             return self.renew(space::tag_renewal(repository, tag));
         }

@@ -19,7 +19,7 @@ use crate::table::{Error, space};
 const IMAGE_CONFIGS: [&str; 2] =
     ["application/vnd.docker.container.image.v1+json", "application/vnd.oci.image.config.v1+json"];
 /// Rows store these reasons, so they must not change.
-const NOT_AN_IMAGE: &str = "the manifest is not an OCI or Docker schema 2 container image";
+pub(crate) const NOT_AN_IMAGE: &str = "the manifest is not an OCI or Docker schema 2 container image";
 const LAYERS_MISSING: &str = "the repository lacks some layers, which are foreign, not yet cached or not yet pushed";
 /// The most manifests that one command visits for an index, or for a layer that arrives late.
 const RELATED_MAX: usize = 256;

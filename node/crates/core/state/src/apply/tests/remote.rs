@@ -2,6 +2,7 @@
 
 mod accounts;
 mod eviction;
+mod import_order;
 mod imports;
 mod mirrors;
 mod schema1;

@@ -6,6 +6,7 @@ use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::remote::restore::is_restored;
 use crate::apply::retention::last_push;
+use crate::apply::tag_rank::{Age, Rank};
 use crate::command::Ingest;
 use crate::rows::{Manifest, RestorePoint, TagRow};
 use crate::table::read::ReadState;
@@ -30,11 +31,13 @@ impl View {
         Ok(is_restored(&self.rows, &row.actor, row.revision, last_push(&self.rows, repository, tag, row)?)?)
     }
 
-    /// Up to `limit` tags of a repository, in the order by which retention ranks them, oldest first.
+    /// Those of the first `limit` tags that retention ranks by the log, oldest first. Imported tags are not among them.
     pub fn tags_by_last_push(&self, repository: &RepositoryName, limit: usize) -> Result<Vec<(Tag, TagRow)>, Error> {
         let mut ranked = BTreeMap::new();
         for (tag, row) in self.tags(repository, None, limit)? {
-            ranked.insert((last_push(&self.rows, repository, &tag, &row)?, tag), row);
+            if let Age::Pushed { revision, .. } = Rank::of(&self.rows, repository, &tag, &row)?.age {
+                ranked.insert((revision, tag), row);
+            }
         }
         Ok(ranked.into_iter().map(|((_, tag), row)| (tag, row)).collect())
     }

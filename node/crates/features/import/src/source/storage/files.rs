@@ -62,7 +62,9 @@ pub(super) fn describe(label: &str, error: &io::Error) -> Failure {
     let message = format!("cannot read {label}: {error}");
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => Failure::Missing(format!("{label} is missing")),
-        ErrorKind::PermissionDenied => Failure::Permanent(format!("{message}; give the node read access")),
+        ErrorKind::PermissionDenied => Failure::Permanent(format!(
+            "{message}; give the user that runs the node read access, for example with `chown -R`"
+        )),
         ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::InvalidFilename => Failure::Permanent(message),
         _ => Failure::Transient(message),
     }

@@ -55,12 +55,12 @@ pub(super) fn spool_error(error: &io::Error) -> Error {
     Error::unavailable(format!("the node cannot buffer the manifests of the export: {error}"), hint)
 }
 
-/// An import orders tags by time and then by name. A repeated push makes a tag newer but records no time, so times are
-/// raised until they give the order of `ranked`.
+/// An import orders tags by time. A repeated push makes a tag newer but records no time, so times are raised until
+/// they give the order of `ranked`.
 fn push_times(ranked: Vec<(Tag, rows::TagRow)>) -> BTreeMap<Tag, u64> {
     let mut times: Vec<(Tag, u64)> = Vec::new();
     for (tag, row) in ranked {
-        let earliest_ms = times.last().map_or(0, |(previous, at_ms)| at_ms + u64::from(*previous > tag));
+        let earliest_ms = times.last().map_or(0, |(_, at_ms)| at_ms + 1);
         times.push((tag, row.at_ms.max(earliest_ms)));
     }
     times.into_iter().collect()
@@ -246,8 +246,10 @@ impl Planner<'_> {
             self.plan.index.push(&Entry::new((name, None), &row.media_type, digest, size, Some(row.pushed_at_ms)));
         }
         for tag in &tags {
-            let at_ms = times.get(tag).copied().unwrap_or(row.pushed_at_ms);
-            self.plan.index.push(&Entry::new((name, Some(tag)), &row.media_type, digest, size, Some(at_ms)));
+            let imported = self.view.tag(name, tag)?.filter(|row| row.order == rows::TagOrder::Date);
+            let at_ms = times.get(tag).copied().or(imported.map(|row| row.at_ms));
+            let entry = Entry::new((name, Some(tag)), &row.media_type, digest, size, at_ms.or(Some(0)));
+            self.plan.index.push(&if at_ms.is_some() { entry } else { entry.undated() });
         }
         self.plan.summary.tags += tags.len() as u64;
         self.plan.check_limits()

@@ -13,7 +13,7 @@ use crate::rows::{ImportJob, ImportPhase, NameMap, Remote, Retention, TrashActio
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
-fn job(name: &str) -> ImportJob {
+pub(super) fn job(name: &str) -> ImportJob {
     let remote = Remote { url: "https://old.example.com".into(), sealed: vec![1], ..Remote::default() };
     ImportJob { name: name.into(), remote, ..ImportJob::default() }
 }
@@ -29,12 +29,12 @@ fn claim(fixture: &mut Fixture, name: &str) -> Ingest {
     Ingest::Import { job: name.into(), claim, source_ms: Some(5_000), is_announced: false, is_edge_site: false }
 }
 
-fn start(fixture: &mut Fixture, job: ImportJob) -> Ingest {
+pub(super) fn start(fixture: &mut Fixture, job: ImportJob) -> Ingest {
     fixture.change(RemoteChange::SetImport(Box::new(job.clone()))).unwrap();
     claim(fixture, &job.name)
 }
 
-fn set_phase(fixture: &mut Fixture, phase: ImportPhase) {
+pub(super) fn set_phase(fixture: &mut Fixture, phase: ImportPhase) {
     fixture.change(RemoteChange::SetImportPhase { name: "old".into(), phase }).unwrap();
 }
 
