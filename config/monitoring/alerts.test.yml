@@ -489,7 +489,7 @@ tests:
     input_series:
       - series: longshore_backlog_blobs{job="longshore",region="paris"}
         values: 3+0x90
-      - series: longshore_fetched_bytes_total{job="longshore",region="paris"}
+      - series: longshore_requested_bytes_total{job="longshore",region="paris"}
         values: 9+0x90
     alert_rule_test:
       - eval_time: 20m
@@ -506,7 +506,7 @@ tests:
     input_series:
       - series: longshore_backlog_blobs{job="longshore",region="paris"}
         values: 3+0x90
-      - series: longshore_fetched_bytes_total{job="longshore",region="paris"}
+      - series: longshore_requested_bytes_total{job="longshore",region="paris"}
         values: 0+9x30
     alert_rule_test:
       - eval_time: 20m
@@ -518,7 +518,7 @@ tests:
     input_series:
       - series: longshore_backlog_blobs{job="longshore",region="paris"}
         values: 3+0x90
-      - series: longshore_fetched_bytes_total{job="longshore",region="paris"}
+      - series: longshore_requested_bytes_total{job="longshore",region="paris"}
         values: 9+0x90
       - series: longshore_replication_paused{job="longshore",region="paris"}
         values: 1+0x90

@@ -166,7 +166,7 @@ groups:
     rules:
       - alert: LongshoreReplicationStalled
         expr: |
-          longshore_backlog_blobs > 0 and rate(longshore_fetched_bytes_total[5m]) == 0
+          longshore_backlog_blobs > 0 and rate(longshore_requested_bytes_total[5m]) == 0
           unless longshore_replication_paused == 1
         for: 15m
         labels:

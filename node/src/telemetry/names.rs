@@ -86,13 +86,15 @@ metrics! {
     DISK_RESERVE Gauge "longshore_blob_disk_reserve_bytes" "Free space threshold at which uploads and fetches stop";
     FETCHES Gauge "longshore_fetches" "Blob fetches in progress";
     FETCHED_BLOBS Counter "longshore_fetched_blobs" "Blobs fetched from other members";
-    FETCHED_BYTES Counter "longshore_fetched_bytes" "Blob bytes fetched from other members";
+    FETCHED_BYTES Counter "longshore_fetched_bytes" "Blob bytes received from other members, by every route";
+    REQUESTED_BYTES Counter "longshore_requested_bytes"
+        "Verified blob bytes that fetches and reads have brought, without those that arrived during their upload";
     REDIRECTS Counter "longshore_blob_redirects" "Blob reads redirected to the bucket";
     CACHE_HITS Counter "longshore_cache_hits" "Blob reads served from the pull cache";
     FETCH_SECONDS Histogram "longshore_fetch_seconds" "Duration of blob fetches from other members";
     LAG_SECONDS Histogram "longshore_lag_seconds"
         "Replication lag, from when this member was assigned a blob until it held it";
-    PEER_FETCHED Counter "longshore_peer_fetched_bytes" "Blob bytes fetched, by source region and member";
+    PEER_FETCHED Counter "longshore_peer_fetched_bytes" "Blob bytes received by every route, by source region and member";
     RECLAIMABLE_BYTES Gauge "longshore_blob_disk_leftover_bytes"
         "Bytes that are reclaimed when the disk is full, by kind: interrupted fetches, pull cache, quarantined \
          replicas, idle uploads";

@@ -192,6 +192,7 @@ fn blob_samples(services: &Services, cluster: &Members) -> Vec<(Metric, Value)> 
         (names::FETCHES, progress.fetches.into()),
         (names::FETCHED_BLOBS, progress.fetched_blobs.into()),
         (names::FETCHED_BYTES, progress.fetched_bytes.into()),
+        (names::REQUESTED_BYTES, progress.requested_bytes.into()),
         (names::REDIRECTS, progress.redirected.into()),
         (names::CACHE_HITS, progress.cache_hits.into()),
         (names::FETCH_SECONDS, Value::Durations(services.replication.fetch_durations())),

@@ -16,7 +16,7 @@ const DOCKERD: &str = "docker/20.10.24 go/go1.19.8 os/linux arch/amd64 UpstreamC
 
 async fn fetched_bytes(cluster: &Cluster, region: usize) -> u64 {
     let metrics = cluster.at(region).send(HttpRequest::new(Method::GET, "/metrics")).await.expect("metrics").text();
-    let values = metrics.lines().filter(|line| line.starts_with("longshore_fetched_bytes_total"));
+    let values = metrics.lines().filter(|line| line.starts_with("longshore_requested_bytes_total"));
     values
         .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
         .map(|bytes| bytes as u64)
@@ -87,6 +87,12 @@ async fn layer_reaches_the_other_region_during_its_upload() {
     // The node cannot stall the end of the body for long, so only that part may be left to fetch.
     let fetched = fetched_bytes(&cluster, 1).await;
     assert!(fetched < 20 * MIB, "{fetched} bytes were fetched after the upload");
+    let metrics = cluster.at(1).send(HttpRequest::new(Method::GET, "/metrics")).await.expect("metrics").text();
+    for name in ["longshore_fetched_bytes_total", "longshore_peer_fetched_bytes_total"] {
+        let values = metrics.lines().filter(|line| line.starts_with(name));
+        let bytes = values.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() as u64;
+        assert!((40 * MIB..60 * MIB).contains(&bytes), "{name} counts {bytes} bytes");
+    }
     cluster.kill(0);
     cluster
         .at(1)

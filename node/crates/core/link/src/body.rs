@@ -139,6 +139,7 @@ impl ReceivedBody {
     }
 
     fn deliver(&mut self, data: Bytes) -> Poll<NextFrame> {
+        *self.link.shared.received_bytes.lock().entry(self.link.peer).or_default() += data.len() as u64;
         let mut state = self.link.state.lock();
         let now = clock::now();
         state.used_at = Some(now);

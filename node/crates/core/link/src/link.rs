@@ -60,6 +60,8 @@ pub(crate) struct Shared {
     pub(crate) announcement: watch::Sender<Announcement>,
     /// The peers that bytes are waiting to go to, and whether a client waits for those.
     pub(crate) busy_links: Mutex<BTreeMap<NodeId, bool>>,
+    /// The bytes of all bodies from each peer. They outlast its link, so that their sum never falls.
+    pub(crate) received_bytes: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 /// What a node knows about its link to a peer.

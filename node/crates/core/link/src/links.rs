@@ -41,6 +41,7 @@ impl Links {
             inbox: Mutex::default(),
             announcement: watch::Sender::default(),
             busy_links: Mutex::default(),
+            received_bytes: Mutex::default(),
         };
         let links = Links { shared: Arc::new(shared), table: Arc::default(), runtime: Handle::current() };
         let worker = links.clone();
@@ -80,6 +81,12 @@ impl Links {
 
     pub fn status(&self, node: NodeId) -> LinkStatus {
         self.table.lock().get(&node).map(|entry| entry.link.status()).unwrap_or_default()
+    }
+
+    /// The bytes that transfers have brought from each peer, whichever side began them. They include the few bytes that
+    /// frame each message.
+    pub fn received_bytes(&self) -> BTreeMap<NodeId, u64> {
+        self.shared.received_bytes.lock().clone()
     }
 
     /// Tells the peers this node's limit, in bytes per second, so that they prefer other receivers.

@@ -45,7 +45,6 @@ pub use crate::model::handoff::Obstacle;
 pub use crate::model::metadata::{DurabilityRequirement, DurabilityStatus};
 pub use crate::model::time_budget::TimeBudget;
 use crate::peers::disks::Disks;
-use crate::peers::sources::PeerStats;
 use crate::peers::{Peers, network};
 use crate::reconcile::Reconciler;
 use crate::reconcile::anti_entropy::{AntiEntropy, PeerComparisons};
@@ -71,7 +70,10 @@ pub struct PeerThroughput {
 pub struct Progress {
     /// Currently running fetches.
     pub fetches: u64,
+    /// What other nodes have sent by any route.
     pub fetched_bytes: u64,
+    /// The verified bytes of fetches and reads. What arrives during its upload needs neither.
+    pub requested_bytes: u64,
     pub fetched_blobs: u64,
     /// Reads served from the pull cache.
     pub cache_hits: u64,
@@ -513,17 +515,22 @@ impl Handle {
         let counters = &fetcher.counters;
         let others: Vec<NodeId> = context.cluster.peers().unwrap_or_default().iter().map(|peer| peer.node).collect();
         peers.refresh(&others);
-        let link = |node, source: PeerStats| PeerThroughput { bytes: source.bytes, link: context.links.status(node) };
+        let received = context.links.received_bytes();
+        let link = |node| PeerThroughput {
+            bytes: received.get(&node).copied().unwrap_or(0),
+            link: context.links.status(node),
+        };
         Progress {
             fetches: counters.running.load(Ordering::Relaxed),
-            fetched_bytes: peers.fetched_bytes(),
+            fetched_bytes: received.values().sum(),
+            requested_bytes: peers.fetched_bytes(),
             fetched_blobs: counters.fetched_blobs.load(Ordering::Relaxed),
             cache_hits: counters.cache_hits.load(Ordering::Relaxed),
             redirected: counters.redirected.load(Ordering::Relaxed),
             failures: counters.failures.load(Ordering::Relaxed),
             corrupt: health.corrupt_count(),
             rate: f64::from_bits(counters.rate_bits.load(Ordering::Relaxed)),
-            sources: peers.sources().into_iter().map(|(node, source)| (node, link(node, source))).collect(),
+            sources: peers.sources().into_keys().map(|node| (node, link(node))).collect(),
             confirm_loss: health.needs_confirmation(),
             restarts: context.tasks.restarts(),
             suspects: context.blobs.suspects().into_iter().map(|(digest, _)| digest).collect(),

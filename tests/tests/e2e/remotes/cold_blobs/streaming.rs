@@ -32,7 +32,7 @@ async fn sixty_cold_pulls_in_three_regions_cost_one_download() {
     assert_eq!([Match::manifests(), Match::blobs()].map(|kind| fixture.source.count(kind.get())), [1, 2]);
     for (index, region) in fixture.cluster.regions.iter().enumerate() {
         fixture.await_held(index, 2).await;
-        let fetched = metric(region, "longshore_fetched_bytes_total").await.unwrap();
+        let fetched = metric(region, "longshore_requested_bytes_total").await.unwrap();
         assert!(fetched < LAYER_BYTES / 2, "replication sent the layer to {} a second time", region.name);
     }
     fixture.cluster.assert_same_state(WAIT_TIMEOUT).await;

@@ -102,6 +102,7 @@ async fn body_continues_in_segments_and_ends_after_the_last_one() {
     assert_eq!([(); 3].map(|()| next(&mut body)), ["b", "c", "error"]);
     drop(body);
     assert!(!link.state.lock().outbox.has_streams());
+    assert_eq!(*link.shared.received_bytes.lock(), [(NodeId(2), 3)].into(), "inline bytes and segments both count");
 }
 
 struct NameCaller;
