@@ -10,6 +10,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Parser};
+use itertools::Itertools as _;
 
 use crate::client::connect::accept_insecure;
 use crate::client::{Endpoints, dry_run, omitted, registry, required_role};
@@ -34,6 +35,9 @@ const EVERYDAY: [(&str, &str); 12] = [
     ("trash restore IMAGE", "Undo a deletion"),
     ("status", "Show the health of all regions"),
 ];
+
+/// The ids of the options in which every value of a repeated key counts.
+const REPEATABLE_KEYS: [&str; 3] = ["addresses", "map_group", "require_claim"];
 
 const NOTES: &str = "\
 IMAGE is REPOSITORY:TAG or REPOSITORY@DIGEST. You can paste it with HOST/ or oci://HOST/ in front.
@@ -83,6 +87,7 @@ fn exit<T>(error: clap::Error) -> T {
 fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Result<Arguments, clap::Error> {
     let matches = command.try_get_matches_from_mut(words)?;
     reject_unsupported(&mut command, &matches)?;
+    reject_repeated_keys(&mut command, &matches)?;
     dry_run::configure(&matches);
     omitted::configure(&command, &matches)?;
     required_role::configure(&matches);
@@ -144,6 +149,26 @@ fn reject_unsupported(command: &mut Command, matches: &ArgMatches) -> Result<(),
     };
     let message = format!("`{}` {reason}", command.get_bin_name().unwrap_or_default());
     Err(command.error(ErrorKind::ArgumentConflict, message))
+}
+
+/// Fails if an option that takes `KEY=VALUE` has two values for one key, unless those are alternatives.
+fn reject_repeated_keys(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
+    if let Some((name, matches)) = matches.subcommand()
+        && let Some(subcommand) = command.find_subcommand_mut(name)
+    {
+        return reject_repeated_keys(subcommand, matches);
+    }
+    let repeated_key = |arg: &Arg| {
+        let form = arg.get_value_names()?.first()?;
+        if !form.contains('=') || REPEATABLE_KEYS.contains(&arg.get_id().as_str()) {
+            return None;
+        }
+        let values = matches.try_get_raw(arg.get_id().as_str()).ok()??;
+        let key = values.filter_map(|value| Some(value.to_str()?.split_once('=')?.0)).duplicates().next()?;
+        Some(format!("--{} sets `{key:.100}` twice; remove one", arg.get_long()?))
+    };
+    let problem = command.get_arguments().find_map(repeated_key);
+    problem.map_or(Ok(()), |message| Err(command.error(ErrorKind::ArgumentConflict, message)))
 }
 
 /// Describes the everyday commands, and names all commands on one line per task.

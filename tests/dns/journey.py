@@ -213,7 +213,7 @@ def join_again(internet, overlooks_hint):
 
     def find(printed, words):
         [command] = re.findall(rf"sudo [^`\n]*{words}[^`\n]*", printed)
-        return command
+        return command.replace("TOKEN", "".join(re.findall(r"lsj1-\w+", printed)[-1:]))
 
     def paste(machine, command):
         output = machine.shell(command)

@@ -78,15 +78,28 @@ impl Operator {
         stdout.lines().map(|line| serde_json::from_str(line).map_err(|error| error.to_string())).collect()
     }
 
+    /// Runs a command that prints one JSON object even if its answer is incomplete. Also returns the exit code.
+    pub async fn partial_json(&self, command: &str) -> Result<(Option<i32>, Value), String> {
+        let output = self.output("--endpoint", &format!("{command} --json")).await?;
+        let printed = serde_json::from_slice(&output.stdout);
+        Ok((output.status.code(), printed.map_err(|_| String::from_utf8_lossy(&output.stderr).into_owned())?))
+    }
+
     /// Reconciles the node's store with the metadata and waits for completion.
     pub async fn sync(&self, timeout: Duration) -> Result<String, String> {
-        let result = tokio::time::timeout(timeout, self.try_run_with("--node", "sync")).await;
+        let result = tokio::time::timeout(timeout, self.sync_own_store("sync")).await;
         result.map_err(|_| format!("sync did not finish within {timeout:?}"))?
     }
 
     /// Starts a background scrub of all blobs on the node.
     pub async fn start_scrub(&self) -> Result<String, String> {
-        self.try_run_with("--node", "sync --scrub").await
+        self.sync_own_store("sync --scrub").await
+    }
+
+    /// The comparison with the other members, which follows, fails while one of them is down.
+    async fn sync_own_store(&self, command: &str) -> Result<String, String> {
+        let result = self.try_run_with("--node", command).await;
+        result.or_else(|errors| if errors.contains("has checked its own store") { Ok(errors) } else { Err(errors) })
     }
 
     /// Succeeds if no webhook has pending events.

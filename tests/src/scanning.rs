@@ -35,6 +35,7 @@ pub fn finding(advisory: &str, package: &str, severity: Severity) -> Finding {
         fixed_version: "2.0.0".to_owned(),
         title: format!("An invented flaw in {package}"),
         url: String::new(),
+        aliases: Vec::new(),
         purl: format!("pkg:npm/{package}@1.0.0"),
     }
 }

@@ -76,7 +76,8 @@ def rescan_is_timed() -> None:
     push(DATABASE, second)
     await_scans(second.digest)
     rescan_s = time.monotonic() - started
-    until("all findings", lambda: json.loads(cli("scan find CVE-2099-0003 --limit 1 --json").stdout)["total"] == IMAGES)
+    search = "scan find CVE-2099-0003 --limit 1 --json"
+    until("all findings", lambda: json.loads(cli(search, code=None).stdout)["total"] == IMAGES)
 
     install_database("db", second)
     started = time.monotonic()

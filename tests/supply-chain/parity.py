@@ -31,7 +31,7 @@ from image_kinds import (
     entries,
     layered,
 )
-from local_cluster import DEADLINE_S, Check, add_region, cli, main, start, stop, until
+from local_cluster import DEADLINE_S, Check, CommandFailed, add_region, cli, main, start, stop, until
 
 JAVA_DATABASE = "tools/trivy-java-db:1"
 # The last two share a package set.
@@ -53,7 +53,12 @@ Findings = set[tuple[str, ...]]
 
 
 def report(arguments: str) -> Any:
-    return json.loads(cli(f"{arguments} --json").stdout)
+    """An incomplete answer is printed too, and only it may fail."""
+    done = cli(f"{arguments} --json", code=None)
+    answer = json.loads(done.stdout or "{}")
+    if done.returncode != 0 and not answer.get("partial"):
+        raise CommandFailed(f"{arguments}: {done.stderr}")
+    return answer
 
 
 def start_worker(build: str) -> None:

@@ -35,6 +35,7 @@ from artifacts import (
 from image_kinds import MAVEN_JAR
 from local_cluster import (
     Check,
+    CommandFailed,
     add_region,
     cli,
     main,
@@ -61,7 +62,12 @@ exec {trivy} "$@"
 
 
 def report(arguments: str) -> Any:
-    return json.loads(cli(f"{arguments} --json").stdout)
+    """An incomplete answer is printed too, and only it may fail."""
+    done = cli(f"{arguments} --json", code=None)
+    answer = json.loads(done.stdout or "{}")
+    if done.returncode != 0 and not answer.get("partial"):
+        raise CommandFailed(f"{arguments}: {done.stderr}")
+    return answer
 
 
 def start_worker(node: int = 2, *options: str) -> None:

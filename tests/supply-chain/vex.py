@@ -96,7 +96,8 @@ def import_cases(cases: dict[str, list[Json]]) -> None:
     ]
     header = {"@context": "https://openvex.dev/ns/v0.2.0", "timestamp": "2026-01-02T00:00:00Z"}
     Path("vex.json").write_text(json.dumps({**header, "statements": statements}))
-    cli("scan exception import vex.json team --ttl 1h")
+    imported = cli("scan exception import vex.json team --ttl 1h --json", code=None)
+    assert imported.returncode == min(json.loads(imported.stdout)["skipped"], 1), imported.stderr
 
 
 def open_here(repository: str) -> Findings:
@@ -155,7 +156,7 @@ def later_import_withdraws_only_imported_exceptions() -> None:
 
 def search_takes_each_ecosystems_spelling() -> None:
     for package, images in {"demo@1.0": 2, "Demo_JS==1.0": 2, "Demo_JS==1.5": 0, f"{NPM}@1.5.0": 2}.items():
-        assert json.loads(cli(f"scan find --package {package} --json").stdout)["total"] == images, package
+        assert json.loads(cli(f"scan find --package {package} --json", code=None).stdout)["total"] == images, package
 
 
 CHECKS: list[Check] = [

@@ -44,6 +44,22 @@ fn clap_definition_is_valid() {
 }
 
 #[test]
+fn key_with_two_values_is_a_usage_error() {
+    for line in [
+        "policy set team --retention pushed=90d,pushed=7d",
+        "namespace create team --admin ada --quota 1GB,size=2GB",
+        "robot create ci --issuer https://ci.test --claim ref=a --claim ref=b",
+        "operator bind ada --issuer https://id.test --client-id cli --claim sub=a --claim sub=b",
+        "dns export --provider route53 --location paris=1,2 --location paris=3,4",
+        "init --region paris --name registry.test --set http.pulls_max=1 --set http.pulls_max=2",
+        "import start old --from https://old.test --map a=b --map a=c",
+    ] {
+        assert!(parse(line).is_err_and(|error| error.contains("twice")), "{line}: {:?}", parse(line));
+    }
+    parse("dns export --provider route53 --address paris=192.0.2.1 --address paris=192.0.2.2").unwrap();
+}
+
+#[test]
 fn documented_commands_parse() {
     for line in [
         "dev",

@@ -18,7 +18,7 @@ use super::status::StatusOutput;
 use super::status::page::render_page;
 use crate::client::fan_out::{Inventory, Target};
 use crate::output::private_file::PrivateFile;
-use crate::output::{errln, units};
+use crate::output::units;
 use crate::{Client, CommonArgs, Failure};
 
 /// Longer than a node waits for a member to which it forwards the request.
@@ -86,14 +86,19 @@ pub(crate) async fn run(DebugCommand::Bundle(options): DebugCommand) -> Result<(
     let bytes = archive.finish(&name, now_s, &format!("{manifest:#}\n"));
     let bytes = bytes.map_err(|error| Failure::io("compress", &path, &error, "retry"))?;
     file.write(&bytes)?;
-    for NodeEntry { member, omissions, .. } in &nodes {
-        omissions.iter().for_each(|omission| errln!("warning: {}", escape(&format!("{member}: {omission}"))));
-    }
     let (path, reached) = (path.display().to_string(), nodes.iter().filter(|node| node.reachable).count());
     output.print(&json!({ "file": path, "bytes": bytes.len(), "nodes": nodes }), |_| {
         let (size, total) = (units::bytes(bytes.len() as u64), units::count(nodes.len() as u64, "node"));
         format!("wrote {} ({size}) from {reached} of {total}\n", escape(&path))
-    })
+    })?;
+    let describe =
+        |node: &NodeEntry<'_>| Vec::from_iter(node.omissions.iter().map(|text| format!("{}: {text}", node.member)));
+    let omissions = Vec::from_iter(nodes.iter().flat_map(describe));
+    if omissions.is_empty() {
+        return Ok(());
+    }
+    let hint = "the file is still useful; for the rest, run this command on the machines that are named";
+    Err(Failure::unavailable("the bundle is incomplete", hint).with_details(omissions))
 }
 
 fn add_node<'a>(archive: &mut Archive, target: &'a Target, reply: Reply) -> NodeEntry<'a> {

@@ -13,9 +13,10 @@ mod process;
 mod scan;
 mod screen;
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::{BufRead as _, IsTerminal as _};
 use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -378,7 +379,12 @@ fn create_data_directory(options: &Dev) -> Result<PathBuf, Failure> {
     } else {
         options.data.clone()
     };
-    std::fs::create_dir_all(&data).map_err(|error| Failure::io("create directory", &data, &error, DATA_HINT))?;
+    // The logs of the nodes name accounts and private images.
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&data)
+        .map_err(|error| Failure::io("create directory", &data, &error, DATA_HINT))?;
     // Give nodes absolute paths, so that their working directory does not matter.
     data.canonicalize().map_err(|error| Failure::io("resolve", &data, &error, DATA_HINT))
 }

@@ -167,7 +167,7 @@ async fn compare(import: &Named) -> Result<(), Failure> {
         None => "integrity of the whole registry:\n".to_owned(),
     };
     let text = |_| render::verification(&status, &[]) + &heading + &verify::render(&integrity);
-    import.common.output.print(&Json::of(&status).with("integrity", verify::to_json(&integrity)), text)?;
+    import.common.output.print(&Json::of(&status).with("integrity", verify::to_json(&integrity, false)), text)?;
     if result.difference_count > 0 {
         let message = format!("verification found {}", count(result.difference_count, "difference"));
         return Err(Failure::failed(message, retry_hint(&status)));

@@ -32,8 +32,16 @@ pub(super) trait Paged: Serialize {
     fn append(&mut self, page: Self);
 }
 
+/// Each page is read by itself, so a later one can have a gap that the first lacks.
+fn add_gap<T: Default + PartialEq>(known: &mut T, of_page: T) {
+    if *known == T::default() {
+        *known = of_page;
+    }
+}
+
+/// The fields after `with` say that the answer is incomplete.
 macro_rules! impl_paged {
-    ($($response:ident),*) => {$(
+    ($($response:ident $(with $($gap:ident),+)?);*) => {$(
         impl Paged for admin::$response {
             fn count(&self) -> usize {
                 self.items.len()
@@ -44,16 +52,18 @@ macro_rules! impl_paged {
             fn append(&mut self, page: Self) {
                 self.items.extend(page.items);
                 self.next = page.next;
+                $($(add_gap(&mut self.$gap, page.$gap);)+)?
             }
         }
     )*};
 }
 
-impl_paged!(ListNamespacesResponse, ListRepositoriesResponse, ListTagsResponse, ListImagesResponse);
-impl_paged!(ShowScanResponse, FindImagesResponse, ListScanExceptionsResponse);
-impl_paged!(ListSignersResponse, ListGatesResponse, ListGateOverridesResponse, ListForeignSettingsResponse);
-impl_paged!(ListBlocksResponse, ListReportersResponse, ListDeploymentsResponse);
-impl_paged!(SearchResponse, ShowUsageResponse, ListUnusedResponse, ListSitesResponse);
+impl_paged!(ListNamespacesResponse; ListRepositoriesResponse; ListTagsResponse; ListImagesResponse);
+impl_paged!(ShowScanResponse with partial, warnings; FindImagesResponse with partial, warnings);
+impl_paged!(ListScanExceptionsResponse);
+impl_paged!(ListSignersResponse; ListGatesResponse; ListGateOverridesResponse; ListForeignSettingsResponse);
+impl_paged!(ListBlocksResponse; ListReportersResponse; ListDeploymentsResponse);
+impl_paged!(SearchResponse; ShowUsageResponse; ListUnusedResponse with warning; ListSitesResponse);
 
 impl ListOptions {
     /// Prints all pages as one response. `request` gets the cursor and the page size.
@@ -63,10 +73,22 @@ impl ListOptions {
         rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
         render: impl FnOnce(&T, bool) -> String,
     ) -> Result<(), Failure> {
+        self.print_and_check(request, rpc, render, |_| Ok(())).await
+    }
+
+    /// Like [`ListOptions::print`]. `check` then fails if the answer is incomplete.
+    pub(super) async fn print_and_check<Q: Clone, T: Paged>(
+        &self,
+        request: impl Fn(String, u32) -> Q,
+        rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
+        render: impl FnOnce(&T, bool) -> String,
+        check: impl FnOnce(&T) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let all = fetch_pages(&self.common.endpoints, self.limit, request, rpc).await?;
         warn_if_stale(&self.common.endpoints).await;
         let note = if all.next().is_some() { "The list stops at --limit.\n" } else { "" };
-        self.common.output.print(&all, |colour| render(&all, colour) + note)
+        self.common.output.print(&all, |colour| render(&all, colour) + note)?;
+        check(&all)
     }
 }
 

@@ -47,13 +47,25 @@ pub(crate) async fn sync(SyncNode { node, confirm_loss, scrub, output }: SyncNod
     }
     let comparison = wait_for_comparison(&node, started.number).await?;
     if output.json {
-        return print_json(&to_json(&started, confirm_loss, &comparison));
+        print_json(&to_json(&started, confirm_loss, &comparison))?;
+        return check_compared(&comparison);
     }
     out!("{}", render_comparison(&comparison, output::should_use_colour()));
     if scrub {
         outln!("  scrub of all replicas started; run `cluster-cli status --verbose` to see its progress");
     }
-    Ok(())
+    check_compared(&comparison)
+}
+
+fn check_compared(comparison: &ComparisonResponse) -> Result<(), Failure> {
+    let failed = comparison.regions.iter().filter(|peer| !peer.failed.is_empty());
+    let members = Vec::from_iter(failed.map(|peer| peer.member.as_str()));
+    if members.is_empty() {
+        return Ok(());
+    }
+    let message =
+        format!("the node has checked its own store, but could not compare it with {}", members.join(" and "));
+    Err(Failure::unavailable(message, "retry when `cluster-cli status` shows that all members are up"))
 }
 
 /// Waits for a comparison newer than run `number` to finish, and returns its result.
@@ -150,6 +162,16 @@ fn to_json(started: &SyncResponse, confirmed: bool, comparison: &ComparisonRespo
 mod tests {
 
     use super::*;
+
+    #[test]
+    fn member_that_was_not_compared_fails_the_command() {
+        let compare = |failed: &str| {
+            let peer = RegionCompared { member: "oslo".to_owned(), failed: failed.to_owned(), ..Default::default() };
+            check_compared(&ComparisonResponse { regions: vec![peer], ..Default::default() })
+        };
+        assert_eq!(compare(""), Ok(()));
+        assert!(compare("timed out").unwrap_err().message.ends_with("with oslo"));
+    }
 
     #[test]
     fn reports_pending_loss_confirmation() {

@@ -65,7 +65,7 @@ pub(crate) struct TokenCreate {
     /// Peer address of the new node, to include in the printed join command
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     node: Option<String>,
-    /// Do not print the join command, which contains the token, on standard error
+    /// Do not print the join command and other advice on standard error
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
@@ -126,9 +126,12 @@ async fn create_token(options: TokenCreate) -> Result<(), Failure> {
     let name = if region.is_empty() { unused_name(&regions, None) } else { region.clone() };
     let member = if uses.is_some() { unused_name(&regions, Some(&region)) } else { next_member(&regions, &name) };
     let target = node.as_deref().map(|node| format!(" --node {}", shell_word(node))).unwrap_or_default();
-    let (address, flag) = (shell_word(&address), field.replace('_', "-"));
+    let address = shell_word(&address);
+    // Standard error ends up in the logs of jobs, so the command has a placeholder.
+    let proof =
+        if output_file.is_some() { format!("--token-file {}", shell_word(&value)) } else { "--token TOKEN".to_owned() };
     let options = member_options(&name, &member);
-    let next = format!("cluster-cli join {address}{target} {options} --{flag} {}", shell_word(&value));
+    let next = format!("cluster-cli join {address}{target} {options} {proof}");
     if output.json {
         return print_json(&serde_json::json!({ field: value, "ttl_ms": ttl, "uses": uses, "next": next }));
     }

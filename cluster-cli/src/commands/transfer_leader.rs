@@ -8,7 +8,7 @@ use proto::admin::TransferLeaderRequest;
 use super::members::{find_member, find_region};
 use crate::client::wire::optional_node_id;
 use crate::cluster::Cluster;
-use crate::output::{errln, outln};
+use crate::output::outln;
 use crate::value_parsers::member_name;
 use crate::{Client, Endpoints, Failure, WRITE};
 
@@ -46,7 +46,8 @@ pub(crate) async fn transfer(TransferLeader { to, member, endpoints }: TransferL
     if response.pinned {
         outln!("leadership is pinned there; run `cluster-cli leader auto` to let it follow writes again");
     } else if !response.pin_error.is_empty() {
-        errln!("warning: leadership is not pinned and may move again: {}", response.pin_error);
+        let message = format!("leadership is not pinned and may move again: {}", response.pin_error);
+        return Err(Failure::unavailable(message, "run this command again"));
     }
     Ok(())
 }

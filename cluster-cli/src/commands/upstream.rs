@@ -16,7 +16,7 @@ use super::remote::connection::Connection;
 use super::remote::{CONNECT, Named, not_found, or_empty, render_facts, state_cell, time};
 use crate::client::{BLOB_READ, CallOptions, dry_run, omitted};
 use crate::output::units::{self, count, thousands};
-use crate::output::{Cell, errln, table};
+use crate::output::{Cell, table};
 use crate::value_parsers::{bytes, duration_ms, region_name, repository};
 use crate::{Client, CommonArgs, Failure, Progress, READ, WRITE};
 
@@ -208,13 +208,15 @@ async fn show(name: String, common: CommonArgs, render: fn(&[UpstreamStatus], bo
     if response.upstreams.is_empty() && !request.name.is_empty() {
         return Err(not_found("upstream", &request.name));
     }
-    if !response.unreachable.is_empty() {
-        errln!("warning: the figures leave out {}, which did not respond", response.unreachable.join(", "));
-    }
     common.output.print_each(&response.upstreams, |colour| match response.upstreams.as_slice() {
         [] => "no upstreams are configured; add one with `cluster-cli upstream create docker.io`\n".to_owned(),
         upstreams => render(upstreams, colour),
-    })
+    })?;
+    if response.unreachable.is_empty() || response.upstreams.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the figures leave out {}, which did not respond", response.unreachable.join(", "));
+    Err(Failure::unavailable(message, "retry when `cluster-cli status` shows that all regions are up"))
 }
 
 fn render_list(upstreams: &[UpstreamStatus], colour: bool) -> String {

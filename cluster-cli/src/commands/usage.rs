@@ -6,7 +6,7 @@ use proto::admin::{
 };
 
 use super::listing::{self, ListOptions, bytes, describe_quota, names, number, time};
-use crate::output::{Style, table, units};
+use crate::output::{table, units};
 use crate::value_parsers::duration_ms;
 use crate::{Client, Failure};
 
@@ -39,10 +39,18 @@ pub(crate) async fn usage(Usage { prefix, unused, sort, list }: Usage) -> Result
     if let Some(ms) = unused {
         let request =
             |after, limit| ListUnusedRequest { window: format!("{ms}ms"), prefix: prefix.clone(), after, limit };
-        return list.print(request, Client::list_unused, render_unused).await;
+        return list.print_and_check(request, Client::list_unused, render_unused, check_counted).await;
     }
     let request = |after, limit| ShowUsageRequest { prefix: prefix.clone(), sort: sort.clone(), after, limit };
     list.print(request, Client::show_usage, render).await
+}
+
+/// Uncounted pulls can only make the list too long, so an empty one is right.
+fn check_counted(response: &ListUnusedResponse) -> Result<(), Failure> {
+    match response.warning.as_ref().filter(|_| !response.items.is_empty()) {
+        Some(cause) => Err(Failure::failed(format!("the list is unreliable: {cause}"), "")),
+        None => Ok(()),
+    }
 }
 
 fn render(response: &ShowUsageResponse, colour: bool) -> String {
@@ -84,6 +92,21 @@ fn render_unused(response: &ListUnusedResponse, colour: bool) -> String {
             units::bytes(freed),
         );
     }
-    page.extend(response.warning.iter().map(|text| Style::Warn.paint(&format!("warning: {text}"), colour) + "\n"));
     page
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::UnusedImage;
+
+    use super::*;
+
+    #[test]
+    fn images_are_called_unused_only_if_every_pull_was_counted() {
+        let listed = ListUnusedResponse { items: vec![UnusedImage::default()], ..ListUnusedResponse::default() };
+        assert_eq!(check_counted(&listed), Ok(()));
+        let uncounted = ListUnusedResponse { warning: Some("pulls are not counted".to_owned()), ..listed };
+        assert!(check_counted(&uncounted).is_err());
+        assert_eq!(check_counted(&ListUnusedResponse { items: Vec::new(), ..uncounted }), Ok(()));
+    }
 }

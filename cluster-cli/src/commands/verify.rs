@@ -45,7 +45,7 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
             progress.clear();
             problems.iter().for_each(|problem| outln!("{}", format_problem(problem)));
         }
-        progress.show(&summary(partial));
+        progress.show(&counts(partial));
     };
     let report = scan_integrity(&options, on_progress).await?;
     drop(progress);
@@ -53,7 +53,7 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
         let message = format!("no repository matches {0} or {0}/*", options.repo);
         return Err(Failure::usage(message, "specify a repository name or a prefix of complete path segments"));
     }
-    options.common.output.print(&to_json(&report), |_| summary(&report) + "\n")?;
+    options.common.output.print(&to_json(&report, options.deep), |_| summary(&report, options.deep) + "\n")?;
     check_report(&report, options.repair)
 }
 
@@ -61,11 +61,12 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
 pub(super) async fn scan_prefix(repo: String, common: CommonArgs) -> Result<VerifyResponse, Failure> {
     let options = Verify { repo, deep: false, repair: false, common };
     let progress = Progress::stderr();
-    scan_integrity(&options, |partial, _| progress.show(&summary(partial))).await
+    scan_integrity(&options, |partial, _| progress.show(&counts(partial))).await
 }
 
+/// For a report of [`scan_prefix`].
 pub(super) fn render(report: &VerifyResponse) -> String {
-    report.breaks.iter().map(format_problem).chain([summary(report)]).map(|line| line + "\n").collect()
+    report.breaks.iter().map(format_problem).chain([summary(report, false)]).map(|line| line + "\n").collect()
 }
 
 fn format_problem(problem: &Break) -> String {
@@ -76,21 +77,28 @@ fn format_problem(problem: &Break) -> String {
     format!("{member}{repository}@{digest}: {message}{used_by}")
 }
 
-fn summary(report: &VerifyResponse) -> String {
+fn summary(report: &VerifyResponse, is_deep: bool) -> String {
+    let result = match report.broken {
+        0 if !report.silent.is_empty() => format!("not checked in {}", report.silent_members.join(" and ")),
+        0 if is_deep => "intact".to_owned(),
+        0 => "nothing is missing".to_owned(),
+        broken => format!("{} broken", units::thousands(broken)),
+    };
+    let limit =
+        if is_deep { "" } else { "\nno blob contents were read; to find corruption, run `cluster-cli verify --deep`" };
+    format!("{}: {result}{limit}", counts(report))
+}
+
+fn counts(report: &VerifyResponse) -> String {
     let partial =
         if report.partial == 0 { String::new() } else { format!(" ({} partial)", units::thousands(report.partial)) };
     format!(
-        "{}, {}, {}{partial}, {}, {} in all regions: {}",
+        "{}, {}, {}{partial}, {}, {} in all regions",
         units::count(report.repositories, "repository"),
         units::count(report.tags, "tag"),
         units::count(report.manifests, "manifest"),
         units::count(report.blobs, "blob"),
         units::count(report.copies, "replica"),
-        match report.broken {
-            0 if report.silent.is_empty() => "intact".to_owned(),
-            0 => format!("not checked in {}", report.silent_members.join(" and ")),
-            broken => format!("{} broken", units::thousands(broken)),
-        },
     )
 }
 
@@ -117,10 +125,11 @@ pub(super) fn check_report(report: &VerifyResponse, repair: bool) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn to_json(report: &VerifyResponse) -> Json {
+pub(super) fn to_json(report: &VerifyResponse, is_deep: bool) -> Json {
     // A problem without a region affects all regions.
     let problem_json = |problem: &Break| Json::of(problem).null_if_default(&["region", "member"]);
-    Json::of(report).omit(&["next"]).with("breaks", Vec::from_iter(report.breaks.iter().map(problem_json)))
+    let problems = Vec::from_iter(report.breaks.iter().map(problem_json));
+    Json::of(report).omit(&["next"]).with("breaks", problems).with("contents_read", is_deep)
 }
 
 /// Merges a page into the report and returns that page's problems.
@@ -187,6 +196,13 @@ mod tests {
         let silent = vec!["oslo".to_owned()];
         add_page(&mut report, VerifyResponse { silent_members: silent.clone(), silent, ..Default::default() });
         let text = render(&report);
-        assert!(text.starts_with("paris-2: ") && text.ends_with("not checked in paris-3 and oslo\n"), "{text}");
+        assert!(text.starts_with("paris-2: ") && text.contains("not checked in paris-3 and oslo\n"), "{text}");
+    }
+
+    #[test]
+    fn only_a_deep_check_calls_replicas_intact() {
+        let [shallow, deep] = [false, true].map(|is_deep| summary(&VerifyResponse::default(), is_deep));
+        assert!(!shallow.contains("intact") && shallow.contains("verify --deep"), "{shallow}");
+        assert!(deep.ends_with(": intact"), "{deep}");
     }
 }

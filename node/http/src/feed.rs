@@ -74,6 +74,7 @@ pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts, body: RequestBo
 
 async fn respond(shared: &Arc<HttpState>, parts: Parts, client: &auth::Client) -> HttpResult {
     let query = Query::parse(parts.uri.query().unwrap_or_default());
+    query.require_single(&["after", "from", "prefix", "wait", "seen", "site"]).map_err(ApiError::unsupported)?;
     let kinds = query.all("kind").map(str::parse).collect::<Result<_, _>>().map_err(ApiError::unsupported)?;
     let wait_ms = domain::units::parse_duration_ms(query.get("wait").unwrap_or("0s"));
     let wait_ms = wait_ms.map_err(|error| ApiError::unsupported(format!("wait: {error}")))?;
@@ -142,6 +143,9 @@ impl FeedReader {
         let can_read = |prefix: &str| client.can_read_events(&access, RepositoryName::parse(prefix).ok().as_ref());
         page.notices.retain(|notice| notice.restricted_to().is_none_or(can_read));
         for notice in &mut page.notices {
+            if client.name().is_none() {
+                *notice = notice.without_account();
+            }
             // Hide the source repository of a mount if the client may not read it.
             if let Notice::Event(event) = notice
                 && event.data.kind == Kind::BlobMounted

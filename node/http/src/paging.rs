@@ -9,6 +9,7 @@ use super::error::ApiError;
 
 pub(super) fn page(query: &Query) -> Result<PageRequest, ApiError> {
     let invalid = || ApiError::unsupported("`n` must be a non-negative integer");
+    query.require_single(&["n", "last", "rev", "artifactType"]).map_err(ApiError::unsupported)?;
     let rows = query.get("n").map(|text| parse_page_size(text).ok_or_else(invalid)).transpose()?;
     Ok(PageRequest { rows, last: query.get("last").map(str::to_owned) })
 }

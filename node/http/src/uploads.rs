@@ -24,6 +24,7 @@ use super::{RequestContext, header_names, headers, ollama, parse_digest};
 pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: RequestBody) -> HttpResult {
     let push = begin_push(request, &body);
     announced_algorithm(request)?;
+    request.query.require_single(&["mount", "from", "digest", "digest-algorithm"]).map_err(ApiError::unsupported)?;
     if let Some(text) = request.query.get("mount") {
         let digest = parse_digest(text)?;
         // Treat an invalid source name like a repository that lacks the blob.
@@ -119,6 +120,7 @@ async fn skip_received(mut patch: Patch, offset: u64) -> Result<Patch, Error> {
 
 async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: RequestBody) -> HttpResult {
     let missing = || ApiError::bad_request(Code::DigestInvalid, "the `digest` parameter is missing");
+    request.query.require_single(&["digest"]).map_err(ApiError::unsupported)?;
     let digest = parse_digest(request.query.get("digest").ok_or_else(missing)?)?;
     let chunk = parse_chunk(request, &body)?;
     let push = begin_push(request, &body);

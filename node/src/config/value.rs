@@ -11,6 +11,7 @@ use consensus::{LeaseMode, Profile};
 use domain::bandwidth::{BandwidthSchedule, TimeWindow, parse_rate};
 use domain::{AvailabilityZone, Coordinates, Durability, MemberName, NodeId, RegionName, calendar, units};
 use ipnet::IpNet;
+use itertools::Itertools as _;
 
 pub use self::raw::RawValue;
 
@@ -254,12 +255,12 @@ impl Value for Via {
             Some((NodeId(node), HostPort::parse(address)?.0))
         };
         let parse_item = |item: &str| item.split_once('=').and_then(|(node, to)| parse(node.trim(), to.trim()));
-        let addresses = match raw {
+        let addresses: Vec<(NodeId, String)> = match raw {
             RawValue::Table(table) => table.iter().map(|(node, address)| parse(node, address)).collect(),
-            RawValue::Variable(_) => raw.items()?.into_iter().map(parse_item).collect(),
+            RawValue::Variable(_) => raw.items()?.into_iter().map(parse_item).collect::<Option<_>>(),
             _ => None,
-        };
-        addresses.map(Via)
+        }?;
+        addresses.iter().map(|(node, _)| node).all_unique().then(|| Via(addresses.into_iter().collect()))
     }
 }
 
@@ -519,8 +520,9 @@ impl Value for LogLevel {
     const ACCEPTS: &'static str = "error, warn, info, debug, trace, or directives such as \"info,consensus=debug\"";
 
     fn read(raw: &RawValue) -> Option<Self> {
-        let directives: Option<Vec<_>> = raw.text()?.split(',').map(normalize_directive).collect();
-        Some(LogLevel(directives?.join(",")))
+        let directives: Vec<String> = raw.text()?.split(',').map(normalize_directive).collect::<Option<_>>()?;
+        let mut modules = directives.iter().map(|directive| directive.rsplit_once('=').map(|(module, _)| module));
+        modules.all_unique().then(|| LogLevel(directives.join(",")))
     }
 }
 

@@ -5,6 +5,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod accounts;
+mod ambiguous_input;
+mod anonymous_clients;
 mod blob_api;
 mod client;
 mod cluster;

@@ -9,5 +9,6 @@ mod https;
 mod invalid_config;
 mod isolation;
 mod peer_auth;
+mod secrets;
 mod supply_chain;
 mod user_text;

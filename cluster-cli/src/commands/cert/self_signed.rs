@@ -1,8 +1,7 @@
 //! `cert self-signed`: generates a self-signed TLS certificate for the registry.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -71,16 +70,11 @@ pub(crate) fn write_self_signed(directory: &Path, names: &[String], days: u32) -
     let files = (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
     let write_files = || {
         fs::create_dir_all(directory)?;
-        write_file(&files.1, &key, 0o600)?;
-        write_file(&files.0, &certificate, 0o644)
+        atomic_file::write(&files.1, &key)?;
+        fs::write(&files.0, &certificate)
     };
     write_files().map_err(|error: io::Error| {
         Failure::io("write the certificate to", directory, &error, "choose a different directory with --output")
     })?;
     Ok(files)
-}
-
-fn write_file(file: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(file)?;
-    file.write_all(text.as_bytes())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use archive::layout::{DOCUMENT_BYTES_MAX, INDEX_FILE, INVENTORY_FILE};
@@ -47,6 +47,6 @@ fn read(path: &Path) -> io::Result<String> {
 
 pub(super) fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
     let failure = |error: io::Error| Failure::io("write", path, &error, "choose a new path with --output");
-    let mut file = File::create_new(path).map_err(failure)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failure)?;
     file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(path))).map_err(failure)
 }

@@ -70,7 +70,8 @@ pub(crate) struct Apply {
     /// Delete what the file does not declare. Affects only the kinds of entry that the file has
     #[arg(long)]
     prune: bool,
-    /// Also apply the entries that the other party, a team or the operators, has changed or deleted
+    /// Also apply the entries that the other party, a team or the operators, has changed or deleted. With --prune, the
+    /// operators also delete the grants that teams have added
     #[arg(long, conflicts_with = "export")]
     take_over: bool,
     /// Print the secrets that this run generates for robots and webhooks
@@ -89,6 +90,9 @@ struct Report {
     #[serde(flatten)]
     plan: Plan,
     effects: Vec<Effect>,
+    /// The caller's role does not permit the comparison.
+    #[serde(skip)]
+    has_uncompared_secrets: bool,
     /// The combined result of all changes to policies and upstreams.
     preview: PreviewChangeResponse,
     /// The revision of the last request that succeeded.
@@ -114,7 +118,7 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
         team::confine(&mut cluster.settings, Some(&file));
     }
     if options.take_over {
-        cluster.settings.foreign.retain(|id| !file.declares(id));
+        plan::take_over(&mut cluster.settings, &file);
     }
     let dry_run = options.review.dry_run || options.check;
     let reviewer = Reviewer::new(&endpoints, &file, dry_run).await?;
@@ -137,6 +141,10 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     if options.check && plan::has_drift(&report.plan, &cluster.settings) {
         let message = format!("the cluster differs from {}", source_name(path));
         return Err(Failure::new(Exit::Drift, message, "update the file, or run this command without --check"));
+    }
+    if options.check && report.has_uncompared_secrets {
+        let message = "the check is incomplete, because comparing the file's secrets needs the role `operate`";
+        return Err(Failure::failed(message, "run it with that role, or check a file without secrets"));
     }
     result
 }

@@ -151,7 +151,13 @@ async fn import(Import { file, scope, ttl, dry_run, common }: Import) -> Result<
         let rows = response.imported.iter().map(|key| key_cells(&key.advisory, &key.scope, &key.package));
         let table = table::render_or("no statement applies", &["ADVISORY", "SCOPE", "PACKAGE"], rows, colour);
         format!("{table}{verb} {count} for {}\n", units::duration_ms(ttl))
-    })
+    })?;
+    if response.skipped > 0 {
+        let message = format!("{} cannot be imported", units::count(response.skipped, "statement"));
+        let hint = "remove them from the document, or accept their findings with `cluster-cli scan exception create`";
+        return Err(Failure::failed(message, hint));
+    }
+    Ok(())
 }
 
 fn key_cells(advisory: &str, scope: &str, package: &str) -> Vec<Cell> {

@@ -5,14 +5,14 @@ use clap::{ArgGroup, Args};
 use domain::RegionName;
 use health::images::describe_deployments;
 use itertools::Itertools as _;
-use proto::admin::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage};
+use proto::admin::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage, ScanCoverage};
 
-use super::report::{render_warnings, severity_cell};
+use super::report::severity_cell;
 use crate::commands::listing::{self, ListOptions};
 use crate::output::units::{self, DASH};
 use crate::output::{Cell, table};
 use crate::value_parsers::{duration_ms, region_name};
-use crate::{Client, Failure};
+use crate::{Client, Exit, Failure};
 
 const HELP: &str = "\
 Examples:
@@ -22,12 +22,14 @@ Examples:
   cluster-cli scan find --package openssl
   cluster-cli scan find --package log4j-core@2.14.1
 
-An image is used when a client reads any part of it, or an index that contains it.";
+An image is used when a client reads any part of it, or an index that contains it.
+
+Exit codes: 0 every image was searched, 1 an affected image may be missing, 3 the same until indexing or a rescan ends.";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = HELP, group = ArgGroup::new("subject").required(true))]
 pub(crate) struct ScanFind {
-    /// Advisory id, such as CVE-2099-0001
+    /// Advisory id, such as CVE-2099-0001, or an alias such as its GHSA id
     #[arg(group = "subject", value_parser = NonEmptyStringValueParser::new())]
     advisory: Option<String>,
     /// Package name, NAME@VERSION or package URL to search for instead. It need not be vulnerable
@@ -60,17 +62,37 @@ pub(super) async fn run(options: ScanFind) -> Result<(), Failure> {
         after,
         limit,
     };
-    options.list.print(request, Client::find_images, render).await
+    let prefix = options.prefix.as_deref().unwrap_or_default();
+    options.list.print_and_check(request, Client::find_images, render, |found| check_complete(found, prefix)).await
+}
+
+fn check_complete(response: &FindImagesResponse, prefix: &str) -> Result<(), Failure> {
+    let ScanCoverage { searched, unscanned, unavailable, indexing, outdated } = response.coverage.unwrap_or_default();
+    // A node of an earlier release reports the gaps, but not `partial`.
+    if response.partial || !response.warnings.is_empty() || unscanned > 0 {
+        let exit = if indexing + outdated > 0 { Exit::Unavailable } else { Exit::Failed };
+        let failure = Failure::new(exit, "the search is incomplete, so an affected image may be missing", "");
+        return Err(failure.with_details(response.warnings.clone()));
+    }
+    if searched + unavailable == 0 && !prefix.is_empty() {
+        let hint = "specify a repository name or a prefix of complete path segments";
+        return Err(Failure::usage(format!("there is no image under {prefix} to search"), hint));
+    }
+    Ok(())
 }
 
 fn render(response: &FindImagesResponse, colour: bool) -> String {
     let heading = ["IMAGE", "TAGS", "PACKAGE", "VERSION", "FIXED IN", "SEVERITY", "LAST USED (UTC)", "DEPLOYED AT"];
-    let rows = response.items.iter().flat_map(|image| image.packages.iter().map(move |package| row(image, package)));
+    let more = FoundPackage { package: "(and more)".to_owned(), ..FoundPackage::default() };
+    let rows = response.items.iter().flat_map(|image| {
+        image.packages.iter().chain(image.has_more_packages.then_some(&more)).map(move |package| row(image, package))
+    });
     let found = match response.total {
+        0 if response.partial => String::new(),
         0 => "No searched image matches.\n".to_owned(),
         total => format!("{}\nFound {}.\n", table::render(&heading, rows, colour), units::count(total, "image")),
     };
-    format!("{found}{}\n{}", response.summary, render_warnings(&response.warnings, colour))
+    format!("{found}{}\n", response.summary)
 }
 
 pub(crate) fn last_uses(image: &FoundImage) -> String {
@@ -88,4 +110,23 @@ fn row(image: &FoundImage, found: &FoundPackage) -> Vec<Cell> {
         Cell::or_dash(&last_uses(image)),
         Cell::or_dash(&describe_deployments(&image.deployed)),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_succeeds_only_if_it_saw_every_image() {
+        let exit = |coverage, partial, prefix| {
+            let response = FindImagesResponse { coverage: Some(coverage), partial, ..FindImagesResponse::default() };
+            check_complete(&response, prefix).err().map(|failure| failure.exit)
+        };
+        let searched = ScanCoverage { searched: 2, ..ScanCoverage::default() };
+        assert_eq!(exit(searched, false, "team"), None);
+        assert_eq!(exit(searched, true, "team"), Some(Exit::Failed));
+        assert_eq!(exit(ScanCoverage { unscanned: 1, ..searched }, false, ""), Some(Exit::Failed));
+        assert_eq!(exit(ScanCoverage { indexing: 1, ..searched }, true, ""), Some(Exit::Unavailable));
+        assert_eq!(exit(ScanCoverage::default(), false, "taem"), Some(Exit::Usage));
+    }
 }

@@ -35,7 +35,27 @@ pub(super) async fn run(ScanShow { image, sbom, list }: ScanShow) -> Result<(), 
         return print_sbom(&list.common.endpoints, &image).await;
     }
     let request = |after, limit| image.scan_request(after, limit);
-    list.print(request, Client::show_scan, |response, colour| render(&image.to_string(), response, colour)).await
+    let name = image.to_string();
+    let render = |scan: &ShowScanResponse, colour| render(&name, scan, colour);
+    list.print_and_check(request, Client::show_scan, render, |scan| check_complete(&name, scan)).await
+}
+
+/// An image without a complete scan has an empty list of findings too.
+fn check_complete(name: &str, scan: &ShowScanResponse) -> Result<(), Failure> {
+    match scan.status.as_str() {
+        "scanned" if !scan.partial => Ok(()),
+        "scanned" => {
+            Err(Failure::unavailable(format!("some findings of {name} cannot be read"), "retry, or ask another region"))
+        }
+        "pending" => Err(Failure::unavailable(
+            format!("{name} waits for its scan, so findings may be missing"),
+            format!("run `cluster-cli wait --for scanned={name}`"),
+        )),
+        status => Err(Failure::failed(
+            format!("{name} is not fully scanned ({status}), so findings may be missing"),
+            "see the reason above, and `cluster-cli scan status`",
+        )),
+    }
 }
 
 async fn print_sbom(endpoints: &Endpoints, image: &Image) -> Result<(), Failure> {
@@ -69,7 +89,7 @@ pub(super) fn severity_cell(severity: &str, is_excepted: bool) -> Cell {
     }
 }
 
-pub(super) fn render_warnings(warnings: &[String], colour: bool) -> String {
+fn render_warnings(warnings: &[String], colour: bool) -> String {
     warnings.iter().map(|warning| Style::Warn.paint(&format!("warning: {}", escape(warning)), colour) + "\n").collect()
 }
 
@@ -131,6 +151,17 @@ fn finding_row(finding: &ScanFinding) -> Vec<Cell> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_complete_scan_succeeds() {
+        let exits = [("scanned", false), ("scanned", true), ("pending", true), ("not_scanned", true)].map(
+            |(status, partial)| {
+                let scan = ShowScanResponse { status: status.to_owned(), partial, ..ShowScanResponse::default() };
+                check_complete("app:v1", &scan).map_or_else(|failure| failure.exit as u8, |()| 0)
+            },
+        );
+        assert_eq!(exits, [0, 3, 3, 1]);
+    }
 
     #[test]
     fn scanner_text_cannot_control_the_terminal_or_add_a_line() {

@@ -116,6 +116,10 @@ impl Accounts {
                     report.existing.push(name);
                 }
                 Err(error) => report.failed.push(FailedLine::new(line, &error, groups)),
+                Ok(Account { name, .. }) if existing.get(name).is_some_and(|account| account.is_robot) => {
+                    let reason = format!("`{name}` is a robot here, so the password in the file would not work");
+                    report.failed.push(FailedLine { line, reason, command: None });
+                }
                 Ok(Account { name, .. }) if existing.contains_key(name) => report.existing.push(name.to_owned()),
                 Ok(Account { name, .. }) if dry_run => report.created.push(name.to_owned()),
                 Ok(Account { name, hash }) => {
@@ -130,9 +134,6 @@ impl Accounts {
                     }
                 }
             }
-        }
-        for name in report.existing.iter().filter(|name| existing.get(name.as_str()).is_some_and(|old| old.is_robot)) {
-            errln!("warning: `{name}` is a robot here and keeps its secret, so the password in the file will not work");
         }
         let verb = if dry_run { "to create" } else { "created" };
         errln!("users: {} {verb}, {} already existed", report.created.len(), report.existing.len());

@@ -54,7 +54,10 @@ async fn bad_lines_and_existing_accounts_are_skipped() {
     Operator(cluster.regions[0].endpoint()).run("robot create ci").await;
     let file = format!("ci:{HASH}\nlegacy:plain-secret\npayments-dev:{HASH}\n");
     let error = import(&cluster, file, "--group old").await.expect_err("one line is not bcrypt");
-    assert!(error.contains("line 2") && !error.contains("line 1") && !error.contains("plain-secret"), "{error}");
+    assert!(
+        error.contains("line 2") && error.contains("line 1: `ci` is a robot") && !error.contains("plain-secret"),
+        "{error}"
+    );
     assert!(can_log_in(&cluster, "payments-dev:old-password").await);
     assert!(!can_log_in(&cluster, "ci:old-password").await);
     cluster.finish().await;

@@ -145,10 +145,11 @@ async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
     let fixture = Fixture::start(1).await;
     fixture.add_tenant("payments").await;
     let lead = Machine::logged_in(&fixture, "payments-dev", PASSWORD).await;
-    for line in ["repo list", "tags list payments/api", "gate check payments/api:v1", "scan show payments/api:v1"] {
+    for line in ["repo list", "tags list payments/api", "gate check payments/api:v1"] {
         let expected = fixture.cli.json(line).await.unwrap().remove(0);
         assert_eq!(without(lead.json(line).await, &["revision"]), without(expected, &["revision"]), "{line}");
     }
+    lead.fails(1, "scan show payments/api:v1", "not_scanned").await;
     for line in [
         "status",
         "regions",

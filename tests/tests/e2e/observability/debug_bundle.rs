@@ -18,7 +18,9 @@ fn options() -> Options {
 /// Creates a bundle, and returns its files by their path below the top directory.
 async fn bundle(cluster: &Cluster, operator: &Operator) -> BTreeMap<String, String> {
     let path = cluster.directory().join("bundle.tar.gz");
-    operator.run(&format!("debug bundle --output {}", path.display())).await;
+    let (code, report) = operator.partial_json(&format!("debug bundle --output {}", path.display())).await.unwrap();
+    let is_complete = report["nodes"].as_array().unwrap().iter().all(|node| node["omissions"][0].is_null());
+    assert_eq!(code, Some(if is_complete { 0 } else { 3 }), "{report}");
     let file = fs::File::open(path).expect("the bundle exists");
     assert_eq!(file.metadata().expect("it is readable").permissions().mode() & 0o777, 0o600);
     let (mut archive, mut files) = (tar::Archive::new(flate2::read::GzDecoder::new(file)), BTreeMap::new());

@@ -109,7 +109,9 @@ async fn region_with_counting_off_reports_no_pulls() {
     cluster.stop(0).await;
     cluster.restart(0);
     await_counts(&cluster, json!({"paris": [0, 0]})).await;
-    let unused = cli(&cluster, "usage --unused 1s").await.expect("the report succeeds");
+    let operator = Operator(cluster.regions[0].endpoint());
+    let (code, unused) = operator.partial_json("usage --unused 1s").await.expect("a report");
+    assert_eq!(code == Some(0), unused["items"] == json!([]), "{unused}");
     assert!(unused["warning"].to_string().contains("paris"), "{unused}");
     cluster.finish().await;
 }

@@ -269,7 +269,7 @@ fn targets(
 fn locate(provider: Provider, options: &RoutingArgs, region: &Region) -> Result<&'static str, String> {
     let name = &region.name;
     let by_name = |text: &str| cloud_regions::names(provider).find(|known| *known == text);
-    let Some((_, given)) = options.locations.iter().rfind(|(region, _)| region.as_str() == name) else {
+    let Some((_, given)) = options.locations.iter().find(|(region, _)| region.as_str() == name) else {
         let nearest = region.location.and_then(|location| cloud_regions::nearest(provider, location));
         let missing = || format!("{name}: no location; pass --location {name}=LATITUDE,LONGITUDE");
         return nearest.or_else(|| by_name(name)).ok_or_else(missing);

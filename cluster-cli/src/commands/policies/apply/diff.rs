@@ -48,12 +48,22 @@ fn field_lines(FieldChange { key, before, after }: &FieldChange) -> Vec<(Style, 
 
 pub(super) fn render_summary(plan: &Plan) -> String {
     let count = |action| plan.changes.iter().filter(|change| change.action == action).count();
-    let summary = match [Action::Create, Action::Update, Action::Delete].map(count) {
+    let others = if plan.target.is_team { "the operators" } else { "teams" };
+    let mut summary = match [Action::Create, Action::Update, Action::Delete].map(count) {
+        [0, 0, 0] if !plan.skipped.is_empty() || !plan.managed_by_others.is_empty() => {
+            format!("no changes, except for what {others} manage")
+        }
         [0, 0, 0] => "no changes: the cluster matches the file".to_owned(),
         [create, update, delete] => {
             format!("{create} to create, {update} to update, {delete} to delete, {} unchanged", plan.unchanged)
         }
     };
+    for (ids, relation) in [(&plan.skipped, "different from the file"), (&plan.managed_by_others, "not in the file")] {
+        if !ids.is_empty() {
+            summary += &format!("\nmanaged by {others}, and {relation} (see --take-over):");
+            summary.extend(ids.iter().map(|id| format!("\n  {id}")));
+        }
+    }
     match plan.unmanaged.as_slice() {
         [] => format!("{summary}\n"),
         [only] => format!("{summary}\nnot in the file, and kept (see --prune): {only}\n"),

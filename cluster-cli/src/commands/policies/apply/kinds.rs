@@ -83,6 +83,10 @@ pub(crate) struct Settings {
     pub(crate) administered: Names,
     /// What the other party changed or deleted last: the operators for a team, and otherwise a team.
     pub(crate) foreign: BTreeSet<ResourceId>,
+    /// The same, but unaffected by `--take-over` and by the limits of a team's run.
+    pub(crate) changed_by_others: BTreeSet<ResourceId>,
+    /// For the operators, the settings of teams that their file cannot name.
+    pub(crate) team_only: BTreeSet<ResourceId>,
 }
 
 impl Settings {

@@ -62,6 +62,8 @@ pub(crate) struct Plan {
     pub(crate) unmanaged: Vec<ResourceId>,
     /// Entries that differ from the cluster, but that the other party owns.
     pub(crate) skipped: Vec<ResourceId>,
+    /// Resources that stay because the other party manages them, and that the file does not declare.
+    pub(crate) managed_by_others: Vec<ResourceId>,
     pub(crate) warnings: Vec<String>,
     /// All settings of the cluster after the changes.
     #[serde(skip)]
@@ -95,6 +97,7 @@ fn plan_without(file: &SettingsFile, cluster: &Snapshot, prune: bool, skipped: &
     for (_, kind) in KINDS {
         add_changes(&mut plan, kind, file, cluster, &target);
     }
+    plan.managed_by_others = managed_by_others(file, &target, &plan.unmanaged);
     for section in plan.unmanaged.iter().filter(|_| prune).map(|id| id.section).dedup() {
         plan.warnings.push(format!(
             "the file has no `{section}` key, so none is pruned; to delete them all, put `{section} = []` at its top"
@@ -112,6 +115,20 @@ fn plan_without(file: &SettingsFile, cluster: &Snapshot, prune: bool, skipped: &
     plan.problems.extend(objections.iter().map(|Objection { id, key, reason }| file.problem(id, key, reason)));
     plan.steps.sort_by_key(|step| step.phase);
     Plan { target, ..plan }
+}
+
+fn managed_by_others(file: &SettingsFile, target: &Settings, unmanaged: &[ResourceId]) -> Vec<ResourceId> {
+    let unmanaged = BTreeSet::from_iter(unmanaged);
+    let remaining = KINDS.iter().flat_map(|(_, kind)| kind.entries(target).into_keys());
+    let shared =
+        remaining.filter(|id| target.changed_by_others.contains(id) && !file.declares(id) && !unmanaged.contains(id));
+    shared.chain(target.team_only.iter().cloned()).sorted().collect()
+}
+
+/// Lets the file overrule the other party. The operators can then also prune what teams have added, but not the reverse.
+pub(crate) fn take_over(cluster: &mut Settings, file: &SettingsFile) {
+    let is_team = cluster.is_team;
+    cluster.foreign.retain(|id| is_team && !file.declares(id));
 }
 
 /// A policy from before format level 14 owns copies of its parent's values. They are no drift while they are equal.

@@ -64,7 +64,15 @@ impl<'a> Reviewer<'a> {
         warnings.retain(|(_, warning)| !combined.warnings.contains(warning));
         plan.warnings.extend(warnings.iter().map(|(id, warning)| format!("{id}: {warning}")));
         plan.warnings.extend(combined.warnings.iter().cloned());
-        Ok(Report { dry_run: self.is_dry_run, plan, effects, preview: combined, ..Report::default() })
+        let has_uncompared_secrets = has_secrets && !self.may_operate;
+        Ok(Report {
+            dry_run: self.is_dry_run,
+            has_uncompared_secrets,
+            plan,
+            effects,
+            preview: combined,
+            ..Report::default()
+        })
     }
 
     /// Refuses a run that the operator's role would stop halfway. A dry run only gets a warning. Returns whether the

@@ -120,7 +120,12 @@ async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result
 
 /// Call this after [`read_cluster`], so that it covers every change that the settings show.
 pub(crate) async fn read_owners(endpoints: &Endpoints, teams: &Names, settings: &mut Settings) -> Result<(), Failure> {
-    let request = |after, limit| ListForeignSettingsRequest { after, limit, teams: Vec::from_iter(teams.clone()) };
+    let request = |after, limit| ListForeignSettingsRequest {
+        after,
+        limit,
+        teams: Vec::from_iter(teams.clone()),
+        all_kinds: true,
+    };
     let listed = fetch_pages(endpoints, None, request, Client::list_foreign_settings).await?;
     // The node has ignored `teams`.
     if settings.is_team != listed.acts_for_team {
@@ -128,8 +133,11 @@ pub(crate) async fn read_owners(endpoints: &Endpoints, teams: &Names, settings: 
     }
     for ForeignSetting { kind, prefix, name } in listed.items {
         let id = KINDS.iter().find(|(section, _)| section.name == kind).map(|(section, _)| section.id(&name));
-        settings.foreign.extend(id.map(|id| if kind == grants::SECTION.name { id.with_prefix(&prefix) } else { id }));
+        let is_shared = settings.is_team || [grants::SECTION.name, robots::SECTION.name].contains(&kind.as_str());
+        let ids = if is_shared { &mut settings.foreign } else { &mut settings.team_only };
+        ids.extend(id.map(|id| if kind == grants::SECTION.name { id.with_prefix(&prefix) } else { id }));
     }
+    settings.changed_by_others = settings.foreign.clone();
     Ok(())
 }
 

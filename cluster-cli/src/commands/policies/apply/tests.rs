@@ -12,7 +12,7 @@ use super::document::Problem;
 use super::file::{self, SettingsFile};
 use super::kinds::Snapshot;
 use super::kinds::robots::Robot;
-use super::plan::{Plan, has_drift, plan};
+use super::plan::{Plan, has_drift, plan, take_over};
 use super::resource::ResourceId;
 use super::steps::Request;
 use super::values::Environment;
@@ -306,4 +306,28 @@ fn exemption_from_limits_must_be_explicit_and_survives_an_export() {
     }
     let exempt = "limit = [{ subject = 'ci', unlimited = true }]";
     assert!(plan_between(exempt, &export::to_toml(&cluster(exempt).settings), true).changes.is_empty());
+}
+
+#[test]
+fn what_a_team_added_is_listed_and_is_drift_only_with_take_over() {
+    let own = "{ grantee = 'ada', prefix = 'team', permissions = 'admin' }";
+    let mut cluster = cluster(&format!("grant = [{own}, {{ grantee = '*', prefix = 'team', permissions = 'pull' }}]"));
+    let public = super::kinds::grants::SECTION.id("*").with_prefix("team");
+    let team_policy = super::kinds::policies::SECTION.id("team");
+    cluster.settings.foreign.insert(public.clone());
+    cluster.settings.changed_by_others.insert(public.clone());
+    cluster.settings.team_only.insert(team_policy.clone());
+    let file = parse(&format!("grant = [{own}]")).unwrap();
+
+    let checked = plan(&file, &cluster, true);
+    assert_eq!(checked.managed_by_others, [public.clone(), team_policy.clone()]);
+    let summary = diff::render_summary(&checked);
+    assert!(summary.contains(&public.to_string()) && !summary.contains("matches"), "{summary}");
+    assert!(!has_drift(&checked, &cluster.settings));
+
+    take_over(&mut cluster.settings, &file);
+    assert!(!has_drift(&plan(&file, &cluster, false), &cluster.settings));
+    let checked = plan(&file, &cluster, true);
+    assert!(has_drift(&checked, &cluster.settings));
+    assert_eq!(checked.managed_by_others, [team_policy]);
 }

@@ -60,6 +60,15 @@ impl<'a> Actor<'a> {
         format!("{}{}", prefix.map_or("", |(_, prefix)| prefix), self.name)
     }
 
+    /// Without the name of an account or operator, for a client that has not logged in.
+    pub fn concealed(self) -> Actor<'a> {
+        match self.kind {
+            Some(ActorType::Anonymous | ActorType::System) => self,
+            Some(ActorType::Operator) if self.name == ActorType::Operator.name() => self,
+            Some(ActorType::User | ActorType::Robot | ActorType::Operator) | None => Actor { name: "", ..self },
+        }
+    }
+
     /// Empty if the type is unknown.
     pub fn type_name(self) -> &'static str {
         self.kind.map_or("", ActorType::name)
@@ -67,7 +76,17 @@ impl<'a> Actor<'a> {
 }
 
 /// Names an actor for a reader, given the fields `actor` and `actor_type`: `ada`, `ci (robot)` or `ada (operator)`.
+/// A concealed actor is `a user` or similar.
 pub fn label(name: &str, actor_type: &str) -> String {
+    if name.is_empty() {
+        let description = match actor_type {
+            "user" => "a user",
+            "robot" => "a robot",
+            "operator" => "an operator",
+            _ => "an account",
+        };
+        return description.to_owned();
+    }
     let needs_type = matches!(actor_type, "robot" | "operator") && name != actor_type;
     if needs_type { format!("{name} ({actor_type})") } else { name.to_owned() }
 }
@@ -75,6 +94,23 @@ pub fn label(name: &str, actor_type: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn concealed_actor_keeps_only_its_type() {
+        for (stored, expected) in [
+            ("account:ada", "a user"),
+            ("account:system", "a user"),
+            ("robot:team/ci", "a robot"),
+            ("operator:ada", "an operator"),
+            ("ada", "an account"),
+            ("anonymous", "anonymous"),
+            ("retention", "retention"),
+        ] {
+            let concealed = Actor::parse(stored).concealed().to_stored();
+            let actor = Actor::parse(&concealed);
+            assert_eq!(label(actor.name, actor.type_name()), expected);
+        }
+    }
 
     #[test]
     fn actors_of_one_name_differ_in_their_type() {

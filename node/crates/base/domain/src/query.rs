@@ -30,6 +30,14 @@ impl Query {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
+    /// Fails if one of the parameters `names` has several values that differ.
+    pub fn require_single(&self, names: &[&str]) -> Result<(), String> {
+        match names.iter().find(|name| self.all(name).any(|value| Some(value) != self.get(name))) {
+            Some(name) => Err(format!("the query gives `{name}` several values; remove all but one")),
+            None => Ok(()),
+        }
+    }
+
     pub fn pairs(&self) -> &[(String, String)] {
         &self.0
     }
@@ -49,6 +57,13 @@ pub fn parse_page_size(text: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn single_parameter_may_only_repeat_its_value() {
+        let query = Query::parse("n=2&n=2&last=a&tag=a&tag=b&last=b");
+        assert_eq!(query.require_single(&["n", "digest"]), Ok(()));
+        assert!(query.require_single(&["n", "last"]).unwrap_err().contains("`last`"));
+    }
 
     #[test]
     fn parses_and_decodes_parameters() {

@@ -158,7 +158,8 @@ pub fn header(path: &str, size: u64) -> io::Result<Vec<u8>> {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::Regular);
     header.set_size(size);
-    header.set_mode(0o644);
+    // What is extracted stays as private as the export.
+    header.set_mode(0o600);
     header.set_uid(0);
     header.set_gid(0);
     let mut builder = tar::Builder::new(Vec::new());

@@ -117,6 +117,14 @@ impl Notice {
         Some(event.into())
     }
 
+    /// What a client that has not logged in may be told.
+    pub fn without_account(&self) -> Notice {
+        let Notice::Event(shared) = self else { return self.clone() };
+        let mut event = Event::clone(shared);
+        event.origin.actor = Actor::parse(&event.origin.actor).concealed().to_stored();
+        event.into()
+    }
+
     pub fn kind(&self) -> &'static str {
         self.fact().map_or("gap", |data| data.kind.name())
     }

@@ -15,6 +15,7 @@ const KIND: &str = "findings";
 /// The longest advisory id.
 pub const ADVISORY_BYTES_MAX: usize = 128;
 
+const ALIASES_MAX: usize = 16;
 const TITLE_BYTES_MAX: usize = 300;
 
 /// One advisory that affects one version of one package.
@@ -37,6 +38,9 @@ pub struct Finding {
     /// The package URL. Empty if the worker reported none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub purl: String,
+    /// Other ids of the advisory, sorted. The database need not know all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
 }
 
 impl Finding {
@@ -56,7 +60,10 @@ impl Finding {
 
     fn sanitize(self) -> Finding {
         let is_link = self.url.starts_with("https://") && self.url.bytes().all(|byte| byte.is_ascii_graphic());
+        let others = self.aliases.iter().filter(|id| !id.is_empty() && !id.eq_ignore_ascii_case(&self.advisory));
+        let aliases = BTreeSet::from_iter(others.map(|id| printable(id, ADVISORY_BYTES_MAX)));
         Finding {
+            aliases: aliases.into_iter().take(ALIASES_MAX).collect(),
             advisory: printable(&self.advisory, ADVISORY_BYTES_MAX),
             package: printable(&self.package, TEXT_BYTES_MAX),
             version: printable(&self.version, TEXT_BYTES_MAX),

@@ -8,10 +8,11 @@
 //! protocol, trivy, vex          the worker's messages; Trivy's report and database metadata; OpenVEX statements
 //! search                        names and versions as users write them
 //! findings, package_set         the stored documents
-//! analysis, purl                the input of matching; package URLs
+//! aliases, analysis, purl       the other ids of advisories; the input of matching; package URLs
 //! document                      compression and limits
 //! ```
 
+pub mod aliases;
 pub mod analysis;
 pub mod document;
 pub mod findings;

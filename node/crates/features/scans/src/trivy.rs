@@ -5,6 +5,7 @@ use std::io::{BufReader, Read};
 use domain::Severity;
 use serde::Deserialize;
 
+use crate::aliases;
 use crate::analysis::{Analysis, Fields};
 use crate::document::{self, Error};
 use crate::findings::{Finding, Findings};
@@ -81,6 +82,9 @@ struct Target {
 struct Vulnerability {
     #[serde(rename = "VulnerabilityID")]
     id: String,
+    #[serde(rename = "VendorIDs")]
+    vendor_ids: Option<Vec<String>>,
+    references: Option<Vec<String>>,
     pkg_name: String,
     pkg_identifier: Identifier,
     installed_version: String,
@@ -89,6 +93,13 @@ struct Vulnerability {
     title: String,
     #[serde(rename = "PrimaryURL")]
     url: String,
+}
+
+impl Vulnerability {
+    fn aliases(&self) -> Vec<String> {
+        let linked = aliases::in_links(&self.id, self.references.as_deref().unwrap_or_default());
+        self.vendor_ids.iter().flatten().cloned().chain(linked).collect()
+    }
 }
 
 impl Report {
@@ -107,6 +118,7 @@ impl Report {
         let has_matched_os = targets.iter().any(|target| target.class == "os-pkgs");
         let vulnerabilities = targets.into_iter().flat_map(|target| target.vulnerabilities.unwrap_or_default());
         let findings = vulnerabilities.map(|vulnerability| Finding {
+            aliases: vulnerability.aliases(),
             advisory: vulnerability.id,
             package: vulnerability.pkg_name,
             version: vulnerability.installed_version,
@@ -166,6 +178,7 @@ mod tests {
             {"Class": "lang-pkgs", "Vulnerabilities": [
                 {"VulnerabilityID": "CVE-2099-1", "PkgName": "a", "InstalledVersion": "1"},
                 {"VulnerabilityID": "CVE-2099-2", "PkgName": "b", "InstalledVersion": "1", "FixedVersion": "2",
+                 "VendorIDs": ["GHSA-2345-6789-cfgh"], "References": ["https://advisories.test/GO-2099-0001"],
                  "Severity": "HIGH", "PrimaryURL": "https://advisories.test/2"}]}]}"#;
         let report = Report::read(json.as_slice()).unwrap();
         assert!(report.has_matched_os);
@@ -173,6 +186,7 @@ mod tests {
         let high = &report.findings.as_slice()[0];
         assert!(high.is_fixable() && high.is_covered_by("CVE-2099-2", Some("b")));
         assert_eq!(high.url, "https://advisories.test/2");
+        assert_eq!(high.aliases, ["GHSA-2345-6789-cfgh", "GO-2099-0001"]);
     }
 
     #[test]

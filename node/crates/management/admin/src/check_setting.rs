@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
+use state::Resource;
 use state::outcome::{GateError, InvalidCommand};
+use state::rows::Gate;
 use state::rows::RemoteKind;
 
 use crate::error::VERSION_HINT;
@@ -91,9 +93,13 @@ pub async fn list_foreign(
             }
         } else {
             context.authorize(Operation::ListForeignSettings)?;
-            owners = context.view().setting_owners("")?;
-            // The operators' file cannot declare the other kinds for a team.
-            owners.retain(|[_, kind, _], _| matches!(kind.as_str(), "grant" | "robot"));
+            for (key, is_team) in context.view().setting_owners("")? {
+                let is_listed = match team_only_resource(&key) {
+                    Some(resource) => request.all_kinds && is_team && context.etag(&resource)?.is_some(),
+                    None => true,
+                };
+                owners.extend(is_listed.then_some((key, is_team)));
+            }
         }
         owners.retain(|[.., name], is_team| *is_team != acts_for_team && context.owner_of(name).is_none());
         let (page, next) =
@@ -102,6 +108,17 @@ pub async fn list_foreign(
         Ok(ListForeignSettingsResponse { items, next, acts_for_team })
     };
     context.blocking(scan).await
+}
+
+/// `None` for the kinds that the operators' file can declare for a team.
+fn team_only_resource([prefix, kind, name]: &[String; 3]) -> Option<Resource> {
+    Some(match kind.as_str() {
+        "group" => Resource::TeamGroup(name.clone()),
+        "webhook" => Resource::Webhook(name.clone()),
+        "policy" => Resource::TeamPolicy(prefix.clone()),
+        "gate" => Resource::Gate(Gate::id(prefix, true)),
+        _ => return None,
+    })
 }
 
 /// A settings file may add the gate's signers first.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use domain::actor::Actor;
 use domain::{RepositoryName, Revision};
 use state::access::{AccessControl, covers};
 use state::outcome::Refusal;
@@ -16,6 +17,7 @@ pub struct Visibility {
     prefixes: Arc<BTreeSet<String>>,
     /// The namespaces that are hidden, although they may be under one of `prefixes`.
     removed: Arc<BTreeSet<String>>,
+    hides_accounts: bool,
 }
 
 impl Visibility {
@@ -37,12 +39,33 @@ impl Visibility {
     pub fn under(prefixes: &BTreeSet<String>) -> Self {
         let is_outermost = |prefix: &&String| !Policy::prefixes(prefix).skip(1).any(|above| prefixes.contains(above));
         let prefixes = Arc::new(prefixes.iter().filter(is_outermost).cloned().collect());
-        Visibility { prefixes, removed: Arc::default() }
+        Visibility { prefixes, removed: Arc::default(), hides_accounts: false }
     }
 
     /// Hides what is left of removed namespaces, such as their trash, unless everything is visible.
     pub fn without(self, removed: BTreeSet<String>) -> Self {
         if self.is_all() { self } else { Visibility { removed: Arc::new(removed), ..self } }
+    }
+
+    /// A caller who has not logged in learns no names, because each is half of a login.
+    pub(crate) fn for_anonymous(self, is_anonymous: bool) -> Self {
+        Visibility { hides_accounts: is_anonymous, ..self }
+    }
+
+    pub(crate) fn hides_accounts(&self) -> bool {
+        self.hides_accounts
+    }
+
+    /// The actor of a row, as the caller may see it.
+    pub fn actor<'a>(&self, stored: &'a str) -> Actor<'a> {
+        let actor = Actor::parse(stored);
+        if self.hides_accounts { actor.concealed() } else { actor }
+    }
+
+    /// [`Visibility::actor`], for a reader.
+    pub fn author(&self, stored: &str) -> String {
+        let actor = self.actor(stored);
+        domain::actor::label(actor.name, actor.type_name())
     }
 
     pub fn is_all(&self) -> bool {

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::route::Route;
 use crate::schema::{SCHEMA_HINT, has_type, validate};
+use crate::unique_keys;
 
 pub(crate) struct Input {
     pub(crate) fields: Value,
@@ -92,6 +93,7 @@ fn parse_body(route: &Route, parts: &Parts, body: &[u8]) -> Result<Map<String, V
         return Err(Error::new(ErrorKind::UnsupportedMediaType, "the body is not declared as JSON", hint));
     }
     let parsed = serde_json::from_slice(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
+    unique_keys::check(body).map_err(invalid)?;
     let Value::Object(mut fields) = parsed else { return Err(invalid("the body must be a JSON object")) };
     fields.retain(|name, _| !route.read_only.contains(name));
     fields.values_mut().for_each(restore_integers);

@@ -12,7 +12,7 @@
 //! router, openapi, input, response          path matching; the OpenAPI document; decoding; encoding
 //! routes                                    the route table
 //! route, request                            an entry of the route table; an HTTP request
-//! browser, error, schema                    cookies and cross-site requests; error codes; validation of inputs
+//! browser, error, schema, unique_keys       cookies and cross-site requests; error codes; validation of inputs
 //! ```
 
 mod ambiguity;
@@ -28,6 +28,7 @@ mod router;
 mod routes;
 mod rpc;
 mod schema;
+mod unique_keys;
 
 pub use admin::error::{Error, ErrorKind};
 pub use admin::operation::Operation;

@@ -64,10 +64,10 @@ impl QuotaLimits {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let usage = "expected a size, manifests=N, tags=N, repositories=N or none, such as 100GB,tags=5000";
         match key {
-            "bytes" | "size" => self.bytes = Some(size(value)?),
-            "manifests" => self.manifests = Some(parse_count(value)?),
-            "tags" => self.tags = Some(parse_count(value)?),
-            "repositories" => self.repositories = Some(parse_count(value)?),
+            "bytes" | "size" => set_once(&mut self.bytes, key, size(value)?)?,
+            "manifests" => set_once(&mut self.manifests, key, parse_count(value)?)?,
+            "tags" => set_once(&mut self.tags, key, parse_count(value)?)?,
+            "repositories" => set_once(&mut self.repositories, key, parse_count(value)?)?,
             _ => return Err(usage.to_owned()),
         }
         Ok(())
@@ -95,17 +95,17 @@ impl RetentionRules {
         Ok(rules)
     }
 
-    /// `matching` adds a glob. Every other key replaces its value.
+    /// `matching` adds a glob. Every other key can be set once.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let usage = "expected last=N, pushed=30d, pulled=90d, matching=GLOB, untagged=7d, size=100GB or none";
         match key {
             "last" if parse_count(value) == Ok(0) => return Err("last=N requires a positive integer".to_owned()),
-            "last" => self.last = Some(parse_count(value)?),
-            "pushed" => self.pushed_ms = Some(parse_period(value)?),
-            "pulled" => self.pulled_ms = Some(parse_period(value)?),
+            "last" => set_once(&mut self.last, key, parse_count(value)?)?,
+            "pushed" => set_once(&mut self.pushed_ms, key, parse_period(value)?)?,
+            "pulled" => set_once(&mut self.pulled_ms, key, parse_period(value)?)?,
             "matching" => self.matching.push(value.to_owned()),
-            "untagged" => self.untagged_ms = Some(parse_period(value)?),
-            "size" => self.size_bytes = Some(size(value)?),
+            "untagged" => set_once(&mut self.untagged_ms, key, parse_period(value)?)?,
+            "size" => set_once(&mut self.size_bytes, key, size(value)?)?,
             _ => return Err(usage.to_owned()),
         }
         Ok(())
@@ -181,6 +181,10 @@ pub fn parse_trash(text: &str) -> Result<u64, String> {
     period_ms.ok_or_else(|| "expected a duration between 1s and 365d, or off".to_owned())
 }
 
+fn set_once<T>(slot: &mut Option<T>, key: &str, value: T) -> Result<(), String> {
+    slot.replace(value).map_or(Ok(()), |_| Err(format!("`{key}` is set twice; remove one")))
+}
+
 fn parts(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(move |_| !text.eq_ignore_ascii_case("none"))
 }
@@ -224,6 +228,20 @@ mod tests {
         for invalid in ["", "100", "10XB", "tags=x", "-1GB", "1.2.3GB", "layers=3"] {
             assert!(QuotaLimits::parse(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn repeated_key_is_refused() {
+        for rule in ["last=3", "pushed=90d", "pulled=90d", "untagged=7d", "size=1GB"] {
+            assert!(
+                RetentionRules::parse(&format!("{rule},matching=v*,{rule}")).unwrap_err().contains("twice"),
+                "{rule}"
+            );
+        }
+        for quota in ["1GB,2GB", "1GB,size=2GB", "size=1GB,bytes=2GB", "tags=1,tags=2", "manifests=1,manifests=2"] {
+            assert!(QuotaLimits::parse(quota).unwrap_err().contains("twice"), "{quota}");
+        }
+        assert_eq!(RetentionRules::parse("last=1,matching=a*,matching=b*").unwrap().matching, ["a*", "b*"]);
     }
 
     #[test]

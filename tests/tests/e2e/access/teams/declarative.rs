@@ -77,6 +77,8 @@ async fn file_creates_robots_and_everything_that_names_them() {
     assert_eq!(whoami(&cluster, 0, &password("deploy", &first)).await["role"], "view");
 
     std::fs::write(&secret_file, &second).unwrap();
+    let (code, printed) = apply_as(&cluster, "view", &file, "--check").await;
+    assert!(code == 1 && printed.contains("incomplete"), "{printed}");
     let (code, printed) = apply(&operator, &file, "").await;
     assert!(code == 0 && printed.contains("~ secret") && !printed.contains("s3cret"), "{printed}");
     assert_eq!(whoami(&cluster, 0, &password("deploy", &second)).await["name"], "deploy");

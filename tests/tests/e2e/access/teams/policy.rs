@@ -218,8 +218,15 @@ async fn unchanged_file_undoes_no_change_by_the_team() {
     let run = report(cli, &file, "--prune", 0).await;
     assert!(run["changes"] == json!([]) && run["skipped"].as_array().unwrap().len() == 4, "{run}");
     assert!(!cli.run("apply --export").await.contains("hired"));
-    report(cli, &file, "--prune --take-over", 0).await;
+    report(cli, &file, "--take-over", 0).await;
     lead.get("/grants/org%2Fshop/left").await;
     lead.get("/grants/org%2Fshop/hired").await;
-    assert_eq!(report(cli, &file, "--check", 0).await["skipped"], json!([]));
+
+    lead.create("/namespaces/org%2Fshop/policy", json!({ "immutable_tags": ["v*"] })).await;
+    let check = report(cli, &file, "--check --prune", 0).await;
+    let kinds = Vec::from_iter(check["managed_by_others"].as_array().unwrap().iter().map(|id| &id["kind"]));
+    assert_eq!(json!([kinds, check["skipped"]]), json!([["grant", "policy"], []]), "{check}");
+    report(cli, &file, "--check --prune --take-over", 5).await;
+    report(cli, &file, "--prune --take-over", 0).await;
+    lead.call(404, "GET /grants/org%2Fshop/hired", Null).await;
 }

@@ -66,7 +66,7 @@ async fn every_kind_of_use_keeps_an_image_off_the_list() {
 async fn window_longer_than_the_counting_is_pointed_out() {
     let test = Fixture::open().await;
     test.push("app:v1", 1).await;
-    let text = test.cli.run("usage --unused 90d").await;
-    assert!(text.starts_with("No unused images.\nwarning: pull counting began at"), "{text}");
+    let listed = test.cli.json("usage --unused 90d").await.expect("an empty list needs no statistics").remove(0);
+    assert!(listed["items"] == json!([]) && listed["warning"].to_string().contains("counting began at"), "{listed}");
     test.cluster.finish().await;
 }

@@ -31,7 +31,8 @@ async fn only_the_via_region_contacts_the_upstream() {
     // The totals lack the activity of a stopped region.
     fixture.cluster.kill(via);
     let operator = tests::operator::Operator(fixture.cluster.regions[leader].endpoint());
-    assert_eq!(operator.json("upstream status hub").await.unwrap()[0]["activity"]["requests"], 0);
+    let (code, status) = operator.partial_json("upstream status hub").await.unwrap();
+    assert!(code == Some(3) && status["activity"]["requests"] == 0, "{code:?}: {status}");
     assert_eq!(fixture.send(leader, Method::GET, "hub/app/manifests/v2").await.status, 404, "the leader stands in");
 }
 

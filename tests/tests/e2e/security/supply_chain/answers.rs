@@ -9,7 +9,8 @@ use tests::api::{Api, PASSWORD};
 use tests::client::HttpRequest;
 use tests::cluster::{Options, WAIT_TIMEOUT};
 use tests::config::quoted;
-use tests::image::{Image, Manifest};
+use tests::content::sha256;
+use tests::image::{Blob, Image, MANIFEST, Manifest};
 use tests::operator::Operator;
 use tests::scanning::{Scanner, finding};
 use tests::wait;
@@ -19,6 +20,7 @@ use crate::management::management_api::fixture::Fixture;
 
 const CRITICAL: &str = "CVE-2099-0001";
 const LOW: &str = "CVE-2099-0002";
+const ALIAS: &str = "GHSA-2345-6789-cfgh";
 const HOSTILE: &str = "\"><marquee>\u{202e}\u{1b}[2J";
 const SCAN: &str = "/repositories/team%2Fapi/images/v1/scan";
 const IMAGE_PAGE: &str = "/console/image?repository=team/api&reference=v1";
@@ -86,7 +88,8 @@ async fn await_page(viewer: &Api, path: &str, expected: &[&str]) {
 /// The result of `scan find`, once `is_expected` accepts it.
 async fn await_found(cli: &Operator, arguments: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
     wait::until(arguments, WAIT_TIMEOUT, || async {
-        let found = cli.json(&format!("scan find {arguments}")).await?.remove(0);
+        let (code, found) = cli.partial_json(&format!("scan find {arguments}")).await?;
+        assert_eq!(code == Some(0), found["partial"] == false, "{found}");
         if is_expected(&found) { Ok(found) } else { Err(found.to_string()) }
     })
     .await
@@ -102,6 +105,7 @@ async fn image_shows_its_findings_and_exceptions_only_to_its_tenant() {
     let mut site = Site::start(1).await;
     check_statuses(&mut site).await;
     check_visibility(&site).await;
+    check_doubt(&site).await;
     check_sbom(&site).await;
     check_exceptions(&site).await;
     check_import(&site).await;
@@ -127,7 +131,8 @@ async fn check_statuses(site: &mut Site) {
     assert_eq!(status(scan), json!(["not_scanned", false]));
 
     let low = Finding { title: HOSTILE.to_owned(), ..finding(LOW, "zlib", Severity::Low) };
-    site.scanner.report(&site.arm64, &[low, finding(CRITICAL, "demo", Severity::Critical)]).await;
+    let critical = Finding { aliases: vec![ALIAS.to_owned()], ..finding(CRITICAL, "demo", Severity::Critical) };
+    site.scanner.report(&site.arm64, &[low, critical]).await;
     let scan = site.lead.get(SCAN).await;
     assert_eq!(column(&scan, "advisory"), json!([CRITICAL, LOW]));
     assert_eq!(scan["items"][0]["platforms"], json!(["linux/arm64"]));
@@ -153,6 +158,34 @@ async fn check_visibility(site: &Site) {
     site.lead.call(409, "GET /scan/findings?advisory=", Value::Null).await;
     let tab = format!("/console/namespace/vulnerabilities?name=team&advisory={CRITICAL}");
     await_page(&site.lead, &tab, &["1 matching image", "Searched 2 images"]).await;
+}
+
+/// A search finds an alias, and fails where an empty list would prove nothing.
+async fn check_doubt(site: &Site) {
+    let cli = &site.fixture.cli;
+    let found = cli.json(&format!("scan find {ALIAS} --prefix team/api")).await.expect("a complete answer").remove(0);
+    assert_eq!(
+        json!([column(&found, "digest"), found["items"][0]["packages"][0]["advisory"]]),
+        json!([[site.arm64], CRITICAL])
+    );
+    let descriptor = json!({ "mediaType": "application/vnd.example.chart", "digest": sha256(b"{}"), "size": 2 });
+    let body = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": descriptor, "layers": [] });
+    let chart =
+        Image { blobs: vec![Blob::Literal("{}".into())], manifest: Manifest::new(MANIFEST, body.to_string().into()) };
+    site.fixture.operator.0.push_image("team/api/chart", "v1", &chart).await.expect("a push");
+    cli.run("scan find CVE-2099-9999 --prefix team/api").await;
+    for (command, cause) in [
+        ("scan find GHSA-jjjj-jjjj-jjjj --prefix team/api", "CVE id"),
+        ("scan find CVE-2099-0001 --prefix team/api --deployed", "no cluster reports"),
+        ("scan find CVE-2099-9999", "no complete scan of 2 images"),
+        ("scan find CVE-2099-0001 --prefix taem", "no image under"),
+    ] {
+        let (code, errors) = cli.exit_code_and_errors(command).await;
+        assert!(code != Some(0) && errors.contains(cause), "{command}: {errors}");
+    }
+    let tab = "/console/namespace/vulnerabilities?name=team&advisory=";
+    await_page(&site.lead, &format!("{tab}CVE-2099-9999"), &["The search is incomplete"]).await;
+    await_page(&site.lead, &format!("{tab}GHSA-jjjj-jjjj-jjjj"), &["Cannot tell whether"]).await;
 }
 
 async fn check_sbom(site: &Site) {
@@ -214,9 +247,10 @@ async fn check_import(site: &Site) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), document.to_string()).expect("a write");
     let command = format!("scan exception import {} team --ttl 1h", file.path().display());
-    site.fixture.cli.run(&format!("{command} --dry-run")).await;
+    site.fixture.cli.partial_json(&format!("{command} --dry-run")).await.expect("a preview");
     assert_eq!(site.lead.get(SCAN).await["excepted"], 0);
-    let imported = site.fixture.cli.json(&command).await.expect("an import").remove(0);
+    let (code, imported) = site.fixture.cli.partial_json(&command).await.expect("an import");
+    assert_eq!(json!([code, imported["skipped"]]), json!([1, 2]));
     assert_eq!(imported["imported"], json!([{ "advisory": LOW, "scope": "team/api@*", "package": "" }]));
     assert_eq!(imported["warnings"].as_array().map(Vec::len), Some(2));
     assert_eq!(site.lead.get(SCAN).await["summary"], "1 critical, 1 excepted");

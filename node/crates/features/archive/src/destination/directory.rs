@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use domain::Digest;
 
-use super::store::{Found, OpenError, Store, open_file, open_locked, sync};
+use super::store::{Found, OpenError, Store, create_directory, open_file, open_locked, sync};
 use crate::layout::{BASE_FILE, INDEX_FILE, MARKER_FILE, blob_path, parse_blob_path};
 use crate::slice::Slice;
 
@@ -28,7 +28,7 @@ pub(super) fn open(root: &Path, marker: &str) -> Result<Box<dyn Store>, OpenErro
     if !is_new && !root.is_dir() {
         return Err(OpenError::Occupied("it exists and is not a directory".to_owned()));
     }
-    fs::create_dir_all(root)?;
+    create_directory(root)?;
     // The root of a new file system has `lost+found`.
     let is_empty = fs::read_dir(root)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"));
     if !is_empty && !has(MARKER_FILE) {
@@ -46,7 +46,7 @@ pub(super) fn open(root: &Path, marker: &str) -> Result<Box<dyn Store>, OpenErro
     }
     lock.file.write_all_at(marker.as_bytes(), 0)?;
     lock.file.sync_all()?;
-    fs::create_dir_all(root.join("blobs"))?;
+    create_directory(&root.join("blobs"))?;
     Ok(Box::new(Directory { root: root.to_owned(), is_new, blobs: BTreeSet::new(), partial: None, _lock: lock }))
 }
 
@@ -58,7 +58,7 @@ impl Directory {
     fn create_partial(&mut self, name: &str) -> io::Result<Slice> {
         self.discard_partial()?;
         let path = self.root.join(format!("{name}.part"));
-        fs::create_dir_all(path.parent().unwrap_or(&self.root))?;
+        create_directory(path.parent().unwrap_or(&self.root))?;
         let file = open_file(&path)?;
         file.set_len(0)?;
         self.partial = Some(path);

@@ -1,8 +1,9 @@
 //! What a directory and a tar file have in common as the destination of an export.
 
 use std::collections::BTreeSet;
-use std::fs::{File, TryLockError};
+use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use domain::Digest;
@@ -42,13 +43,21 @@ pub(super) trait Store: Send {
     fn remove(&mut self) -> io::Result<()>;
 }
 
-/// Opens or creates a regular file for reading and writing, but never through a symbolic link.
+/// Opens or creates a regular file that only its owner can read, but never through a symbolic link.
 pub(super) fn open_file(path: &Path) -> io::Result<File> {
     if path.symlink_metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(invalid(format!("{} is not a regular file", path.display())));
     }
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(path, flags, Mode::from_raw_mode(0o666))?.into())
+    let file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o600))?);
+    // An interrupted run may have left the file with another mode. Some file systems, such as FAT, have no modes.
+    drop(file.set_permissions(Permissions::from_mode(0o600)));
+    Ok(file)
+}
+
+/// Creates a directory and its missing parents, which only their owner can enter.
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 pub(super) fn open_locked(path: &Path) -> Result<Slice, OpenError> {

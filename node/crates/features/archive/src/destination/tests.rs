@@ -1,6 +1,7 @@
 //! Tests of both kinds of destination.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use domain::Algorithm;
 use domain::manifest::digest_of;
@@ -109,6 +110,29 @@ fn wrong_bytes_are_not_kept() {
         destination.abandon();
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 0);
     });
+}
+
+fn assert_private(path: &Path) {
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
+    fs::read_dir(path).into_iter().flatten().for_each(|entry| assert_private(&entry.unwrap().path()));
+}
+
+#[test]
+fn only_the_owner_can_read_an_export() {
+    for_both_kinds(|path| {
+        export(path, &["first", "second"]);
+        assert_private(path);
+    });
+}
+
+#[test]
+fn resumed_tar_file_becomes_private() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("export.tar");
+    drop(fill(&path, &["first"]));
+    fs::set_permissions(path.with_added_extension("part"), fs::Permissions::from_mode(0o644)).unwrap();
+    export(&path, &["first", "second"]);
+    assert_private(&path);
 }
 
 #[test]

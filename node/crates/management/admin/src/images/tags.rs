@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use boxed::boxed;
 use consensus::Origin;
-use domain::actor::Actor;
 use domain::limits::TAG_HISTORY_MAX;
 use domain::{Reference, RegionId, RepositoryName, Revision, Tag};
 use health::images::image_name;
@@ -48,7 +47,7 @@ pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<Ta
         return Err(history::Error::Unknown { repository, tag }.into());
     }
     moves.truncate(visible);
-    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(&view, moves)? })
+    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(context, &view, moves)? })
 }
 
 /// The history that the caller sees in the local state. It is empty for an unknown tag.
@@ -66,10 +65,10 @@ pub fn history_in(
         let stored = change.digest.map(|digest| view.manifest(repository, &digest)).transpose()?.flatten();
         moves.push(HistoryEntry { change, is_stored: stored.is_some() });
     }
-    Ok(TagHistoryResponse { revision: view.revision().0, moves: describe(view, moves)? })
+    Ok(TagHistoryResponse { revision: view.revision().0, moves: describe(context, view, moves)? })
 }
 
-fn describe(view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Error> {
+fn describe(context: &Context, view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Error> {
     let regions = view.regions()?;
     let names: BTreeMap<RegionId, String> = regions.into_iter().map(|row| (row.id, row.name.to_string())).collect();
     let name_of = |region: RegionId| {
@@ -81,8 +80,8 @@ fn describe(view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Err
         digest: change.digest.map(|digest| digest.to_string()).unwrap_or_default(),
         stored: is_stored,
         at_ms: change.at_ms,
-        actor: Actor::parse(&change.actor).name.to_owned(),
-        actor_type: Actor::parse(&change.actor).type_name().to_owned(),
+        actor: context.visibility().actor(&change.actor).name.to_owned(),
+        actor_type: context.visibility().actor(&change.actor).type_name().to_owned(),
         region: name_of(change.region),
     };
     Ok(moves.into_iter().map(to_api).collect())

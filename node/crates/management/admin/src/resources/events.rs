@@ -43,7 +43,8 @@ pub(super) fn kind_schema() -> Value {
 }
 
 fn describe(context: &Context, notice: &Notice, cluster: ClusterId) -> Result<Event, Error> {
-    let mut event: Event = serde_json::from_value(notice.to_json(cluster)).map_err(Error::internal)?;
+    let shown = if context.visibility().hides_accounts() { notice.without_account() } else { notice.clone() };
+    let mut event: Event = serde_json::from_value(shown.to_json(cluster)).map_err(Error::internal)?;
     let mount = notice.fact().filter(|event| event.kind == Kind::BlobMounted);
     if mount.is_some_and(|mount| context.visible_repository(&mount.name).is_err()) {
         event.fields.remove("from");

@@ -43,7 +43,8 @@ pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Opti
     let Ok(repository) = context.visible_repository(repository) else { return Ok(None) };
     let Ok(reference) = Reference::parse(reference) else { return Ok(None) };
     let oldest = context.visibility().trash_start(context.view(), &repository)?.unwrap_or_default();
-    Ok(trash::find(context.view(), &repository, &reference)?.filter(|item| item.deleted_revision >= oldest.0))
+    let found = trash::find(context.view(), context.visibility(), &repository, &reference)?;
+    Ok(found.filter(|item| item.deleted_revision >= oldest.0))
 }
 
 #[boxed]

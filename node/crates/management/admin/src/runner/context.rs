@@ -84,6 +84,7 @@ impl Context {
             let granted = Visibility::of(Arc::clone(viewer.access()), viewer.name());
             granted.without(view.removed_namespaces()?)
         };
+        let visibility = visibility.for_anonymous(viewer.name().is_none() && !viewer.is_operator());
         let administered = viewer.name().map(|name| viewer.access().administered_prefixes(name)).unwrap_or_default();
         Ok(Context {
             backend: Arc::clone(backend),

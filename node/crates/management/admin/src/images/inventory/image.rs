@@ -79,7 +79,7 @@ fn read(
         Reference::Digest(digest) => (*digest, None),
     };
     let row = view.manifest(&name, &digest)?.ok_or_else(unknown)?;
-    let mut summarizer = Summarizer::new(view, conditions, &name, bundles)?;
+    let mut summarizer = Summarizer::new(view, conditions, &name, bundles, visibility)?;
     summarizer.reader.allow(READS_MAX);
     let tree = summarizer.reader.tree(digest)?.ok_or_else(|| {
         let message = "the image references too many manifests and blobs to be described";

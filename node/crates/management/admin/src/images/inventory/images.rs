@@ -50,7 +50,7 @@ pub async fn tags(context: &Context, request: ListTagsRequest) -> Result<ListTag
         let (selected, next) = select_tags(&page, &matches, &request.sort);
         response.next = next;
         drop(index);
-        let mut summarizer = Summarizer::new(view, &conditions, &name, bundles)?;
+        let mut summarizer = Summarizer::new(view, &conditions, &name, bundles, visibility)?;
         describe_tags(&mut summarizer, selected, &mut response)?;
         Ok((response, summarizer.configs))
     });
@@ -130,7 +130,7 @@ pub async fn images(context: &Context, request: ListImagesRequest) -> Result<Lis
             page.select(manifests.map(|entry| (SortKey(u64::MAX - entry.revision, "", &entry.digest), entry.digest)));
         let manifests = items.into_iter().map(|(key, digest)| (key.to_cursor(), digest)).collect_vec();
         drop(index);
-        let (mut items, mut summarizer) = (Vec::new(), Summarizer::new(view, &conditions, &name, bundles)?);
+        let (mut items, mut summarizer) = (Vec::new(), Summarizer::new(view, &conditions, &name, bundles, visibility)?);
         for (cursor, short) in manifests {
             let Some(digest) = view.manifest_with_digest_prefix(&name, &short)? else { continue };
             items.push(summarize(&mut summarizer, digest)?);

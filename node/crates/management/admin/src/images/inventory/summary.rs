@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use domain::actor::Actor;
 use domain::{Digest, MemberId, RegionId, RepositoryName, Revision};
 use itertools::Itertools as _;
 use proto::admin::{ImageSummary, PushInfo};
@@ -13,6 +12,7 @@ use super::attachments;
 use super::document::Document;
 use super::query::pull_totals;
 use super::tree::{Reader, Tree};
+use crate::Visibility;
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::local::inventory_index::bundles::Bundles;
@@ -26,6 +26,7 @@ pub(super) struct Summarizer<'a> {
     pub(super) checker: Checker<'a>,
     /// The config blobs that the caller must read to complete the platforms.
     pub(super) configs: Configs,
+    visibility: Visibility,
     regions: Vec<Region>,
     /// The regions that store the repository and whose members may all lack blobs. Usually there is none.
     behind: Vec<Region>,
@@ -38,6 +39,7 @@ impl<'a> Summarizer<'a> {
         conditions: &'a Conditions,
         repository: &'a RepositoryName,
         bundles: &'a Bundles,
+        visibility: &Visibility,
     ) -> Result<Self, Error> {
         let (regions, (_, placement)) = (view.regions()?, view.placement(repository)?);
         let is_moving = view.placement_move()?.is_some();
@@ -50,14 +52,23 @@ impl<'a> Summarizer<'a> {
         let mut reader = Reader::new(view, repository);
         reader.bundles = Some(bundles);
         let checker = Checker::new(view, conditions, repository)?;
-        Ok(Summarizer { reader, checker, configs: Configs::new(), regions, behind, holders: HashMap::new() })
+        let visibility = visibility.clone();
+        Ok(Summarizer {
+            reader,
+            checker,
+            configs: Configs::new(),
+            visibility,
+            regions,
+            behind,
+            holders: HashMap::new(),
+        })
     }
 
     fn push_info(&self, at_ms: u64, actor: &str, id: RegionId, revision: Revision) -> PushInfo {
         let id = self.reader.view.successor_of(id).unwrap_or(id);
         let region = self.regions.iter().find(|region| region.id == id);
         let region = region.map_or_else(|| id.to_string(), |region| region.name.to_string());
-        let actor = Actor::parse(actor);
+        let actor = self.visibility.actor(actor);
         let actor_type = actor.type_name().to_owned();
         PushInfo { at_ms, actor: actor.name.to_owned(), actor_type, region, revision: revision.0 }
     }

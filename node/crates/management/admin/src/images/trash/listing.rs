@@ -1,6 +1,5 @@
 //! Lists the trash in pages, and finds single items in it.
 
-use domain::actor::Actor;
 use domain::digest::encode_hex;
 use domain::{Reference, RepositoryName, Revision, Tag};
 use proto::admin::{ListTrashRequest, ListTrashResponse, TrashItem};
@@ -47,7 +46,7 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
                 return Ok(ListTrashResponse { next: Some(format!("{name}:")), ..response });
             }
             let (tags, manifests, bytes) = (usage.tags, usage.manifests, usage.bytes);
-            response.items.push(TrashItem { tags, manifests, bytes, ..item("repository", name, deletion) });
+            response.items.push(TrashItem { tags, manifests, bytes, ..item("repository", name, deletion, visibility) });
             continue;
         }
         let mut position = if name.as_str() == first { decode_position(start) } else { Vec::new() };
@@ -55,7 +54,9 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
             if cost >= COST_MAX || (step.image.is_some() && response.items.len() == limit) {
                 return Ok(ListTrashResponse { next: Some(format!("{name}:{}", encode_hex(&position))), ..response });
             }
-            response.items.extend(step.image.map(|image| image_item(view, name, image, oldest)).transpose()?);
+            response
+                .items
+                .extend(step.image.map(|image| image_item(view, visibility, name, image, oldest)).transpose()?);
             (position, cost) = (step.position, cost + step.cost);
         }
     }
@@ -63,10 +64,15 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
 }
 
 /// The item of a trashed tag or digest, without its tags and sizes.
-pub fn find(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<Option<TrashItem>, Error> {
+pub fn find(
+    view: &View,
+    visibility: &Visibility,
+    repository: &RepositoryName,
+    reference: &Reference,
+) -> Result<Option<TrashItem>, Error> {
     let Some((digest, deletion)) = view.deletion_of(repository, reference)? else { return Ok(None) };
     let kind = if view.manifest(repository, &digest)?.is_some() { "tag" } else { "image" };
-    let found = item(kind, repository, deletion);
+    let found = item(kind, repository, deletion, visibility);
     Ok(Some(TrashItem { reference: Some(reference.to_string()), digest: Some(digest.to_string()), ..found }))
 }
 
@@ -74,8 +80,8 @@ fn decode_position(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map_while(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect()
 }
 
-fn item(kind: &str, repository: &RepositoryName, deletion: Deletion) -> TrashItem {
-    let actor = Actor::parse(&deletion.actor);
+fn item(kind: &str, repository: &RepositoryName, deletion: Deletion, visibility: &Visibility) -> TrashItem {
+    let actor = visibility.actor(&deletion.actor);
     TrashItem {
         kind: kind.to_owned(),
         repository: repository.to_string(),
@@ -90,6 +96,7 @@ fn item(kind: &str, repository: &RepositoryName, deletion: Deletion) -> TrashIte
 
 fn image_item(
     view: &View,
+    visibility: &Visibility,
     repository: &RepositoryName,
     image: TrashedImage,
     oldest: Option<Revision>,
@@ -116,6 +123,6 @@ fn image_item(
         tags: tags.count,
         manifests,
         bytes,
-        ..item(if manifests == 0 { "tag" } else { "image" }, repository, deletion)
+        ..item(if manifests == 0 { "tag" } else { "image" }, repository, deletion, visibility)
     })
 }

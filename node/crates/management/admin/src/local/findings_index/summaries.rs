@@ -34,7 +34,7 @@ impl SetSummary {
 pub(crate) struct Summary {
     pub(crate) repository: RepositoryName,
     pub(crate) sets: Vec<SetSummary>,
-    /// The images that could be scanned, but have no complete result. Some of them may be in a set.
+    /// The container images that have no complete result. Some of them may be in a set.
     pub(crate) unscanned: u64,
     /// The rows that it was made from.
     row: Repository,
@@ -51,9 +51,13 @@ impl Summary {
             }
         })?;
         let with_row: u64 = counts.statuses.iter().sum();
-        let mut unscanned = with_row - counts.statuses[ScanStatus::Scanned as usize];
-        if with_row < row.manifests && (view.is_scan_backfill_running()? || !view.is_scanning(repository.as_str())?) {
-            unscanned += count_images_without_row(view, repository)?;
+        let [scanned, unsupported] =
+            [ScanStatus::Scanned, ScanStatus::Unsupported].map(|it| counts.statuses[it as usize]);
+        let mut unscanned = with_row - scanned - unsupported;
+        let may_lack_rows =
+            with_row < row.manifests && (view.is_scan_backfill_running()? || !view.is_scanning(repository.as_str())?);
+        if may_lack_rows || unsupported > 0 {
+            unscanned += count_unread_images(view, repository)?;
         }
         Ok(Summary { repository: repository.clone(), sets, unscanned, row, changed: counts.changed })
     }
@@ -68,7 +72,8 @@ impl Summary {
     }
 }
 
-fn count_images_without_row(view: &View, repository: &RepositoryName) -> Result<u64, Error> {
+/// The container images that have no scan row, or that no scanner can read. Other artifacts have no packages to miss.
+fn count_unread_images(view: &View, repository: &RepositoryName) -> Result<u64, Error> {
     let mut candidates = Vec::new();
     view.scan_content(ContentKind::Manifest, Some(repository), |_, rows| {
         for row in rows {
@@ -81,7 +86,8 @@ fn count_images_without_row(view: &View, repository: &RepositoryName) -> Result<
     })?;
     let mut count = 0;
     for digest in &candidates {
-        count += u64::from(view.image_scan(repository, digest)?.is_none() && view.is_scan_subject(repository, digest)?);
+        let is_unread = view.image_scan(repository, digest)?.is_none_or(|scan| scan.status == ScanStatus::Unsupported);
+        count += u64::from(is_unread && view.is_container_image(repository, digest)?);
     }
     Ok(count)
 }

@@ -57,13 +57,13 @@ impl DocumentKind {
     /// Reads a stored document.
     pub(crate) fn entries(self, blob: &[u8]) -> Result<Vec<(Term, Entry)>, scans::Error> {
         Ok(match self {
-            DocumentKind::Findings => Findings::decode(blob)?.iter().map(finding_entry).collect(),
+            DocumentKind::Findings => Findings::decode(blob)?.iter().flat_map(finding_entries).collect(),
             DocumentKind::Packages => PackageSet::decode(blob)?.packages.iter().flat_map(package_entries).collect(),
         })
     }
 }
 
-fn finding_entry(finding: &Finding) -> (Term, Entry) {
+fn finding_entries(finding: &Finding) -> Vec<(Term, Entry)> {
     let entry = Entry {
         package: finding.package.clone(),
         version: finding.version.clone(),
@@ -73,7 +73,8 @@ fn finding_entry(finding: &Finding) -> (Term, Entry) {
         purl: finding.purl.clone(),
         alias: PackageAlias::default(),
     };
-    (Term::Advisory(finding.advisory.to_ascii_lowercase()), entry)
+    let ids = finding.aliases.iter().chain([&finding.advisory]);
+    ids.map(|id| (Term::Advisory(id.to_ascii_lowercase()), entry.clone())).collect()
 }
 
 fn package_entries(package: &Package) -> Vec<(Term, Entry)> {

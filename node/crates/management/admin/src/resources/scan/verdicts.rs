@@ -6,6 +6,7 @@ use boxed::boxed;
 use domain::{Digest, RepositoryName};
 use state::access::covers;
 use state::rows::{Gate, GateRow};
+use state::view::GateExemption;
 
 use crate::{Context, Error, Operation};
 pub use gates::Explanation;
@@ -22,7 +23,14 @@ pub async fn explain(
     if context.view().gates_of(repository)?.is_empty() {
         return Ok(None);
     }
-    Ok(Some(context.services().gates.explain(context.view(), repository, digest, None, None, wait).await?))
+    let mut explanation =
+        context.services().gates.explain(context.view(), repository, digest, None, None, wait).await?;
+    for verdict in [&mut explanation.promotion, &mut explanation.pull] {
+        if let Some(GateExemption::Override(row)) = &mut verdict.exemption {
+            row.changed.actor = context.visibility().actor(&row.changed.actor).to_stored();
+        }
+    }
+    Ok(Some(explanation))
 }
 
 /// The gates on a namespace, on its parents and under it, sorted by [`Gate::id`].

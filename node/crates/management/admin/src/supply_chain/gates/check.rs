@@ -11,8 +11,10 @@ use state::view::{GateExemption, GateResult, Verdict};
 
 use super::overrides;
 use crate::parse::{parse_reference, parse_repository, parse_tag, require_image};
-use crate::types::{CheckGateRequest, CheckGateResponse, CheckedSignature, GateCause, GateDecision, GateVerdict};
-use crate::{Context, Error};
+use crate::types::{
+    CheckGateRequest, CheckGateResponse, CheckedSignature, GateCause, GateDecision, GateOverride, GateVerdict,
+};
+use crate::{Context, Error, Visibility};
 
 /// For signatures and findings that another region holds.
 const WAIT: Duration = Duration::from_secs(5);
@@ -58,7 +60,7 @@ pub async fn check(context: &Context, request: CheckGateRequest) -> Result<Check
         let message = format!("the gates cannot decide on the promotion yet: {}", problems.join("; "));
         return Err(Error::unavailable(message, "retry, or use another region"));
     }
-    let subject = Subject { repository, digest, now_ms };
+    let subject = Subject { repository, digest, now_ms, visibility: context.visibility().clone() };
     Ok(CheckGateResponse {
         repository: subject.repository.to_string(),
         digest: digest.to_string(),
@@ -91,13 +93,15 @@ struct Subject {
     digest: Digest,
     /// Cluster time.
     now_ms: u64,
+    visibility: Visibility,
 }
 
 impl Subject {
     fn describe(&self, verdict: &Verdict) -> GateVerdict {
         let active_override = match &verdict.exemption {
             Some(GateExemption::Override(row)) => {
-                Some(overrides::describe(&self.repository, &self.digest, row, self.now_ms))
+                let author = self.visibility.author(&row.changed.actor);
+                Some(GateOverride { author, ..overrides::describe(&self.repository, &self.digest, row, self.now_ms) })
             }
             _ => None,
         };

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use boxed::boxed;
 use domain::Digest;
-use domain::actor::{self, Actor};
 use domain::digest::{decode_hex_bytes, encode_hex};
 use domain::text::is_unprintable;
 use domain::units::exact_duration;
@@ -26,7 +25,7 @@ use crate::types::{
     ImportScanExceptionsRequest, ImportScanExceptionsResponse, ListScanExceptionsRequest, ListScanExceptionsResponse,
     NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, WarningCode,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Visibility};
 
 pub const ADVISORY_BYTES_MAX: usize = rows::NewAdvisory::ID_BYTES_MAX;
 pub const PACKAGE_BYTES_MAX: usize = rows::ScanException::PACKAGE_BYTES_MAX;
@@ -53,15 +52,14 @@ fn describe_key(key: &ExceptionKey) -> ScanExceptionKey {
 }
 
 /// `now_ms` is cluster time.
-pub(super) fn describe(exception: &rows::ScanException, now_ms: u64) -> ScanException {
+pub(super) fn describe(exception: &rows::ScanException, now_ms: u64, visibility: &Visibility) -> ScanException {
     let ScanExceptionKey { advisory, scope, package } = describe_key(&exception.key);
-    let author = Actor::parse(&exception.author);
     ScanException {
         advisory,
         scope,
         package,
         reason: exception.reason.clone(),
-        author: actor::label(author.name, author.type_name()),
+        author: visibility.author(&exception.author),
         created_at_ms: exception.created_at_ms,
         expires_at_ms: exception.expires_at_ms,
         expired: exception.is_expired(now_ms),
@@ -215,6 +213,7 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
                 Err(error) => warnings.push(format!("skipped a statement: {error}")),
             }
         }
+        let skipped = warnings.len() as u64;
         if warnings.len() > WARNINGS_MAX {
             let rest = warnings.split_off(WARNINGS_MAX).len();
             warnings.push(format!("skipped {rest} more statements"));
@@ -232,7 +231,7 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
                 .effects(imported.iter().take(DETAILS_MAX).map(phrase))
                 .warn(WarningCode::Gate, contradicted.iter().take(DETAILS_MAX).map(describe_removal))
                 .warn(WarningCode::NoEffect, warnings);
-        let response = ImportScanExceptionsResponse { imported, ..Default::default() };
+        let response = ImportScanExceptionsResponse { imported, skipped, ..Default::default() };
         Ok(with_commands(plan, by_key.into_values().collect(), contradicted).returning(response))
     }
 }
@@ -259,7 +258,7 @@ pub fn page(context: &Context, request: &ListScanExceptionsRequest) -> Result<Li
     }
     let now_ms = view.cluster_time_ms()?;
     Ok(ListScanExceptionsResponse {
-        items: sorted.values().take(limit).map(|exception| describe(exception, now_ms)).collect(),
+        items: sorted.values().take(limit).map(|exception| describe(exception, now_ms, context.visibility())).collect(),
         next: sorted.keys().nth(limit - 1).filter(|_| sorted.len() > limit).map(|position| encode_hex(position)),
     })
 }

@@ -27,7 +27,7 @@ pub use self::query::TERM_CHARS_MAX;
 use crate::images::deployments;
 use crate::local::findings_index::Tables;
 use crate::local::findings_index::summaries::{SetSummary, Summary};
-use crate::local::findings_index::terms::{Entry, Terms};
+use crate::local::findings_index::terms::{Entry, Matches, Term, Terms};
 use crate::types::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage, ScanCoverage};
 use crate::{Context, Error};
 
@@ -45,6 +45,8 @@ struct Pass {
     /// The local documents that the index lacks. `coverage.indexing` counts their images.
     missing: HashSet<Digest>,
     page_bytes: usize,
+    /// A searched image has the term, even if a filter leaves that image out.
+    has_term: bool,
 }
 
 /// Waits up to `wait` for documents that are not in the index yet. The coverage counts the images that it still lacks.
@@ -55,6 +57,7 @@ pub async fn find(context: &Context, request: FindImagesRequest, wait: Duration)
     }
     let services = context.services();
     let query = Arc::new(Query::parse(context.view(), context.visibility(), &request)?);
+    coverage::require_reporter(context.view(), &query)?;
     let search = || {
         let search = Search {
             view: context.shared_view(),
@@ -73,6 +76,7 @@ pub async fn find(context: &Context, request: FindImagesRequest, wait: Duration)
             pass.coverage.unavailable += std::mem::take(&mut pass.coverage.indexing);
         }
     }
+    coverage::require_known_id(&query, pass.coverage, pass.has_term)?;
     pass.response.items.iter_mut().for_each(|image| deployments::redact(context, &mut image.deployed));
     coverage::explain(context.view(), &query, pass.coverage, pass.response)
 }
@@ -94,15 +98,35 @@ impl Search {
         if !pass.missing.is_empty() {
             tables.terms.collect_garbage(&tables.summaries.live_documents(&self.view, &summaries));
         }
-        let matches = tables.terms.search(&self.query.term, |entry| self.query.accepts(entry));
+        let matches = self.find_entries(&tables.terms, &summaries);
         for summary in &summaries {
             let hits = summary.sets.iter().filter_map(|set| {
                 let number = tables.terms.number(&set.document(self.query.kind()))?;
                 Some((set, matches.get(&number)?.as_slice()))
             });
-            self.add_images(&summary.repository, &hits.collect_vec(), &mut pass)?;
+            let hits = hits.collect_vec();
+            pass.has_term |= !hits.is_empty();
+            self.add_images(&summary.repository, &hits, &mut pass)?;
         }
         Ok(pass)
+    }
+
+    /// An alias also finds the results that name only the advisory's main id, as those of older workers do.
+    fn find_entries<'a>(&self, terms: &'a Terms, summaries: &[Arc<Summary>]) -> Matches<'a> {
+        let mut matches = terms.search(&self.query.term, |entry| self.query.accepts(entry));
+        let Some(requested) = self.query.advisory() else { return matches };
+        let sets = summaries.iter().flat_map(|summary| &summary.sets);
+        let visible = sets.filter_map(|set| matches.get(&terms.number(&set.document(self.query.kind()))?)).flatten();
+        let others = visible.filter(|entry| !entry.advisory.eq_ignore_ascii_case(requested));
+        for id in BTreeSet::from_iter(others.map(|entry| entry.advisory.to_ascii_lowercase())) {
+            for (number, found) in terms.search(&Term::Advisory(id), |_| true) {
+                let entries = matches.entry(number).or_default();
+                entries.extend(found);
+                entries.sort();
+                entries.dedup();
+            }
+        }
+        matches
     }
 
     fn measure_coverage(&self, terms: &Terms, summaries: &[Arc<Summary>], pass: &mut Pass) -> Result<(), Error> {
@@ -218,9 +242,7 @@ impl Search {
     }
 
     fn has_exceptions(&self, repository: &RepositoryName) -> Result<bool, Error> {
-        let Some(advisory) = self.query.advisory() else { return Ok(false) };
-        let exceptions = self.view.inherited_scan_exceptions(repository.as_str())?;
-        Ok(exceptions.iter().any(|exception| exception.key.advisory.eq_ignore_ascii_case(advisory)))
+        Ok(self.query.advisory().is_some() && !self.view.inherited_scan_exceptions(repository.as_str())?.is_empty())
     }
 }
 
@@ -236,6 +258,7 @@ fn describe_entry(entry: &Entry, exceptions: &[ScanException]) -> FoundPackage {
         title: String::new(),
         url: String::new(),
         purl,
+        aliases: Vec::new(),
     };
     let excepted = super::exceptions::covering(exceptions, &finding).is_some();
     let scans::Finding { advisory, package, version, fixed_version, .. } = finding;

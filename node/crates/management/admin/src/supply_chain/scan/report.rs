@@ -85,7 +85,7 @@ pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -
         let view = context.view();
         let database = view.scan_database()?;
         let combined = Combined::of(&platforms, &database);
-        let merged = findings::merge(view, &repository, digest, &platforms, &documents)?;
+        let merged = findings::merge(view, context.visibility(), &repository, digest, &platforms, &documents)?;
         // Without all documents, the rows have the better counts.
         let (counts, excepted) = if problem.is_some() { (combined.counts, 0) } else { findings::count(&merged) };
         let [unknown, low, medium, high, critical] = counts;
@@ -97,6 +97,7 @@ pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -
             digest: digest.to_string(),
             status: combined.status.to_string(),
             clean: combined.is_clean(),
+            partial: problem.is_some() || combined.status != status::Status::Scanned,
             summary: combined.summary(counts, excepted),
             warnings: problem.into_iter().chain(combined.warnings()).collect(),
             reason: combined.reason,

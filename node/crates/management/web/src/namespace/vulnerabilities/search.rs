@@ -49,7 +49,12 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Html,
 
 fn results(request: &PageRequest, found: &FindImagesResponse) -> Html {
     let rows = html! { @for image in &found.items { (row(image)) } };
-    let empty = html! { p.muted { "No searched image matches." } };
+    let empty = html! {
+        p.muted {
+            @if found.partial { "The search is incomplete, so an image may still be affected." }
+            @else { "No searched image matches." }
+        }
+    };
     let body = html! {
         (ui::table_or(empty, "Matching images", &["Image", "Packages", "Last used", "Deployed at"], rows))
         (ui::pager(request, "after", found.next.as_deref()))

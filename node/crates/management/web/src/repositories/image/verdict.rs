@@ -65,8 +65,9 @@ fn describe(repository: &RepositoryName, digest: &Digest, verdict: &Verdict) -> 
     html! {
         (ui::badge(tone, word))
         @if let Some(GateExemption::Override(exemption)) = &verdict.exemption {
-            @let author = domain::actor::Actor::parse(&exemption.changed.actor).name;
-            span.sub { "By " (ui::text(author)) ": " (ui::text(&exemption.reason)) }
+            @let author = domain::actor::Actor::parse(&exemption.changed.actor);
+            @let author = domain::actor::label(author.name, author.type_name());
+            span.sub { "By " (ui::text(&author)) ": " (ui::text(&exemption.reason)) }
         }
         @for gate in &verdict.gates { (reasons(repository, digest, gate)) }
     }

@@ -9,6 +9,7 @@ use scans::{Finding, Findings};
 use state::view::{Error, View};
 
 use super::status::Platform;
+use crate::Visibility;
 use crate::supply_chain::scan::exceptions;
 use crate::types::{ScanException, ScanFinding};
 
@@ -28,6 +29,7 @@ pub(super) struct Merged<'a> {
 /// appears twice.
 pub(super) fn merge<'a>(
     view: &View,
+    visibility: &Visibility,
     repository: &RepositoryName,
     image: Digest,
     platforms: &'a [Platform],
@@ -47,7 +49,7 @@ pub(super) fn merge<'a>(
             // Without the package URL, which names the architecture.
             let identity = [&finding.advisory, &finding.package, &finding.version, &finding.fixed_version];
             let entry = merged.entry((exception.is_some(), Reverse(finding.severity), identity)).or_insert_with(|| {
-                let exception = exception.map(|exception| exceptions::describe(exception, now_ms));
+                let exception = exception.map(|exception| exceptions::describe(exception, now_ms, visibility));
                 Merged { finding, exception, platforms: Vec::new() }
             });
             entry.platforms.extend((platform.digest != image).then_some(platform));
