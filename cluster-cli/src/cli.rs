@@ -13,7 +13,7 @@ use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatc
 use itertools::Itertools as _;
 
 use crate::client::connect::accept_insecure;
-use crate::client::{Endpoints, dry_run, omitted, registry, required_role};
+use crate::client::{Endpoints, consent, dry_run, omitted, registry, required_role};
 use crate::commands::{CliCommand, GROUPS, setup};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
@@ -44,7 +44,7 @@ IMAGE is REPOSITORY:TAG or REPOSITORY@DIGEST. You can paste it with HOST/ or oci
 The prefix / means all repositories.
 Run `cluster-cli help COMMAND` for details, or `cluster-cli dev` to try a local cluster.
 
-Exit codes: 0 success, 1 failure, 2 usage error, 3 try again later, 4 refused to protect a guarantee";
+Exit codes: 0 success, 1 failure, 2 usage error or missing --yes, 3 try again later, 4 refused to protect a guarantee";
 
 /// Manage a Longshore cluster, a geo-replicated container registry.
 #[derive(Debug, Parser)]
@@ -90,6 +90,7 @@ fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Res
     reject_repeated_keys(&mut command, &matches)?;
     dry_run::configure(&matches);
     omitted::configure(&command, &matches)?;
+    consent::configure(&matches);
     required_role::configure(&matches);
     Arguments::from_arg_matches(&matches)
 }
@@ -103,7 +104,7 @@ pub(crate) fn definition(saved_endpoints: &'static str) -> Command {
     let root = omitted::add_flags(Arguments::command())
         .mut_subcommands(|command| apply_globals(command, &globals, saved_endpoints));
     let template = help_template(&root);
-    add_short_options(dry_run::add_flags(root)).args(globals).help_template(template)
+    add_short_options(consent::add_flags(dry_run::add_flags(root))).args(globals).help_template(template)
 }
 
 /// `-y` and `-o` mean the same in every command.

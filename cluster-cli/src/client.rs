@@ -1,6 +1,7 @@
 //! Client for the admin API: failover between endpoints, deadlines and error conversion.
 
 pub(crate) mod connect;
+pub(crate) mod consent;
 pub(crate) mod dry_run;
 pub(crate) mod fan_out;
 pub(crate) mod membership;
@@ -21,7 +22,7 @@ use clap::Args;
 use domain::text::escape;
 use futures_util::TryFutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use proto::admin::{AdminClient, ClusterStatusRequest, NodeStatusRequest};
+use proto::admin::{AdminClient, Change, ClusterStatusRequest, NodeStatusRequest, Risk};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -52,6 +53,8 @@ pub(crate) const WRITE: CallOptions = CallOptions { deadline: WRITE_DEADLINE, is
 /// For a call that responds only after a node has read whole blobs. The largest takes six days at 2 MiB/s. Keepalives
 /// detect a lost node sooner.
 pub(crate) const BLOB_READ: CallOptions = CallOptions { deadline: Duration::from_hours(7 * 24), is_write: false };
+/// How often a command sends a change whose plan has grown.
+const PLANS_MAX: usize = 10;
 /// gRPC metadata key under which an error carries a hint on what to do next. See proto/admin.proto.
 const HINT_METADATA_KEY: &str = "longshore-next-bin";
 
@@ -81,17 +84,25 @@ pub(crate) struct Endpoints {
     /// Report each failover, and the warnings of each change, on standard error.
     #[arg(skip = true)]
     verbose: bool,
+    /// Changes are sent without a check of their risks.
+    #[arg(skip)]
+    has_consent: bool,
 }
 
 impl Endpoints {
     pub(crate) fn new(list: Vec<String>) -> Self {
-        Endpoints { list, verbose: true }
+        Endpoints { list, verbose: true, has_consent: false }
     }
 
     /// Suppresses failover messages, for commands that poll.
     pub(crate) fn quiet(mut self) -> Self {
         self.verbose = false;
         self
+    }
+
+    /// For requests whose risks the user has accepted in another way.
+    pub(crate) fn with_consent(&self) -> Self {
+        Endpoints { has_consent: true, ..self.clone() }
     }
 
     /// Returns the cluster status from the first node that responds.
@@ -119,13 +130,51 @@ impl Endpoints {
         Ok(slot.into_inner().expect("a successful attempt stores its response"))
     }
 
-    /// Runs a call with failover, and returns the node's identity if it was authenticated. Every command uses this, so
-    /// it must not become generic over the messages.
+    /// The risks of a change, from a dry run.
+    pub(crate) async fn risks<Q: Clone, T>(
+        &self,
+        request: &Q,
+        rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
+    ) -> Result<Vec<Risk>, Failure> {
+        let plan = async |client: &Client, request| {
+            let client = client.clone().with_dry_run(true);
+            rpc(&client, request).await?;
+            Ok(client.change().cloned().unwrap_or_default())
+        };
+        let plan = self.call(CallOptions { is_write: false, ..WRITE }, request, plan).await?;
+        Ok(consent::reported(&plan.risks, plan.classified))
+    }
+
+    /// Runs a call, and returns the node's identity if it was authenticated. A change is repeated with the user's
+    /// consent for as long as its plan has new risks. Every command uses this, so it must not become generic over the
+    /// messages.
     async fn send<'a>(
         &self,
         options: CallOptions,
         attempt: &dyn Fn(Client) -> Attempt<'a>,
     ) -> Result<Option<connect::AuthenticatedNode>, Failure> {
+        let mut accepted = (options.is_write && !self.has_consent && !consent::is_given()).then(Vec::new);
+        for _ in 0..PLANS_MAX {
+            match self.send_once(options, &accepted, attempt).await? {
+                Sent::Done(authenticated) => return Ok(authenticated),
+                Sent::NeedsConsent(plan) => {
+                    consent::obtain_for(&plan)?;
+                    accepted = accepted.filter(|_| plan.classified);
+                    accepted.iter_mut().for_each(|keys| keys.extend(policy::risk::keys(&plan.risks)));
+                }
+            }
+        }
+        let hint = "run the command again, with --yes to accept whatever it affects by then";
+        Err(Failure::unavailable("the change was not made, because its plan keeps growing", hint))
+    }
+
+    /// Tries the endpoints in order. `accepted` has the keys of the accepted risks, unless all are accepted.
+    async fn send_once<'a>(
+        &self,
+        options: CallOptions,
+        accepted: &Option<Vec<u64>>,
+        attempt: &dyn Fn(Client) -> Attempt<'a>,
+    ) -> Result<Sent, Failure> {
         let mut failures = Vec::new();
         for (position, endpoint) in self.list.iter().enumerate() {
             let least = if is_url(endpoint) { registry::DEADLINE_MIN } else { Duration::ZERO };
@@ -135,11 +184,12 @@ impl Endpoints {
                 Ok((client, authenticated)) => {
                     let is_dry_run = options.is_write && dry_run::is_requested();
                     let checked = older_node::refuse(&client, endpoint, options.is_write);
-                    let client = client.clone().with_dry_run(is_dry_run);
+                    let client = client.clone().with_dry_run(is_dry_run).with_accepted_risks(accepted.clone());
                     let call = checked.and_then(|()| attempt(client.clone()));
                     match tls::resolver::timeout(deadline, call).await {
                         Ok(Ok(())) => {
                             match client.change() {
+                                Some(plan) if plan.needs_consent => return Ok(Sent::NeedsConsent(plan.clone())),
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
                                 Some(change) if self.verbose => {
                                     change.replaced.iter().for_each(|line| errln!("changed {}", escape(line)));
@@ -153,7 +203,7 @@ impl Endpoints {
                                 // still recognize the nodes.
                                 membership::refresh(&identity.endpoint).await;
                             }
-                            return Ok(authenticated);
+                            return Ok(Sent::Done(authenticated));
                         }
                         Ok(Err(status)) if is_transport_error(&status) && !options.is_write => {
                             Status::unavailable(CONNECTION_CLOSED)
@@ -207,6 +257,12 @@ fn exhausted(failures: &[(&String, Status)]) -> Failure {
         _ => NO_NODE_HINT,
     };
     Failure::unavailable("no node is available", hint).with_details(lines)
+}
+
+enum Sent {
+    Done(Option<connect::AuthenticatedNode>),
+    /// Nothing was changed.
+    NeedsConsent(Change),
 }
 
 /// One try of a call at one node.

@@ -3,7 +3,6 @@
 pub(crate) mod json;
 pub(crate) mod private_file;
 pub(crate) mod progress;
-pub(crate) mod prompt;
 pub(crate) mod table;
 
 pub(crate) use domain::text::shell_word;

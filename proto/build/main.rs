@@ -44,6 +44,7 @@ const OPENAPI_NAMES: [(&str, &str); 8] = [
     ("NamespaceSummary", "NamespaceSummary"),
     ("Link", "PeerLink"),
     ("Problem", "NodeProblem"),
+    ("Risk", "Risk"),
     ("Scrub", "ScrubProgress"),
     ("Unapplied", "Unapplied"),
     ("WebhookAttempt", "Delivery"),
@@ -71,6 +72,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     derive_serde(&mut config, &descriptors);
     // The JSON status lists these among the cluster's other problems.
     config.field_attribute(format!(".{ADMIN_PACKAGE}.AvailabilityStatus.problems"), "#[serde(skip)]");
+    // Only `cluster-cli` and the console use these, to ask for consent.
+    for field in ["Risk.keys", "Risk.name_to_type", "Change.classified", "PreviewChangeResponse.classified"] {
+        config.field_attribute(format!(".{ADMIN_PACKAGE}.{field}"), "#[serde(skip)]");
+    }
     config.compile_fds(descriptors)?;
     Ok(())
 }

@@ -13,9 +13,9 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
-use crate::admin::{Admin, Change, ChangeReport, DryRunRequest, FORWARDED_KEY};
+use crate::admin::{Admin, Change, ChangeReport, DryRunRequest, FORWARDED_KEY, RunChangeRequest, SetGrantRequest};
 
 /// The response that a server is preparing.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
@@ -40,6 +40,28 @@ fn method_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
+/// The message with which the registry's port refuses a method that it does not know.
+pub const UNKNOWN_METHOD: &str = "this node has no such method";
+
+/// False for a request whose plan never has a risk. A client sends those as they are, so they also work with a node
+/// that reports no risks.
+pub fn may_have_risks(method: &str, request: &Bytes) -> bool {
+    match method {
+        "SetGrant" => SetGrantRequest::decode(request.clone())
+            .is_ok_and(|grant| grant.grantee == "*" || grant.grantee.starts_with("net:")),
+        "DeleteRepository" | "DeleteImage" | "DeleteTags" | "RestoreTrash" | "PurgeTrash" | "RemoveNamespace" => true,
+        "SetPolicy" | "RollbackTag" | "RetagImage" | "RemoveReporter" | "RemoveSite" | "RequireLogin" => true,
+        "SetSigner" | "SetGate" | "SetGateOverride" | "SetBlock" => true,
+        "SetScanDatabase" | "SetScanExceptions" | "ImportScanExceptions" => true,
+        "AddUpstream" | "RemoveUpstream" | "StartImport" | "ChangeImport" | "AddMirror" => true,
+        _ => false,
+    }
+}
+
+fn is_unknown_method(status: &Status) -> bool {
+    status.code() == Code::Unimplemented || (status.code() == Code::NotFound && status.message() == UNKNOWN_METHOD)
+}
+
 /// A client of the admin service, with one generated method for each RPC. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AdminClient {
@@ -47,6 +69,7 @@ pub struct AdminClient {
     is_forwarding: bool,
     timeout: Option<Duration>,
     is_dry_run: bool,
+    accepted_risks: Option<Vec<u64>>,
     change: Arc<OnceLock<Change>>,
 }
 
@@ -60,7 +83,14 @@ impl AdminClient {
     }
 
     fn over(transport: Transport) -> Self {
-        AdminClient { transport, is_forwarding: false, timeout: None, is_dry_run: false, change: Arc::default() }
+        AdminClient {
+            transport,
+            is_forwarding: false,
+            timeout: None,
+            is_dry_run: false,
+            accepted_risks: None,
+            change: Arc::default(),
+        }
     }
 
     /// Marks every request as forwarded, so that the receiver does not forward it again.
@@ -88,17 +118,41 @@ impl AdminClient {
         AdminClient { is_dry_run, change: Arc::default(), ..self }
     }
 
+    /// With `Some`, a change is made only if its risks have no other keys. Otherwise the response is empty, and
+    /// [`Self::change`] is the plan, with `needs_consent`.
+    #[must_use]
+    pub fn with_accepted_risks(self, accepted_risks: Option<Vec<u64>>) -> Self {
+        AdminClient { accepted_risks, change: Arc::default(), ..self }
+    }
+
     /// The first change that a node has reported to this client or its clones.
     pub fn change(&self) -> Option<&Change> {
         self.change.get()
     }
 
-    pub(crate) fn unary(&self, mut path: &'static str, mut message: Bytes) -> Call<Bytes> {
+    pub(crate) fn unary(&self, path: &'static str, request: Bytes) -> Call<Bytes> {
+        let method = method_of(path).to_owned();
         if self.is_dry_run {
-            let method = method_of(path).to_owned();
-            message = encode(&DryRunRequest { method, request: message });
-            path = "/longshore.admin.v1.Admin/DryRun";
+            return self.exchange("/longshore.admin.v1.Admin/DryRun", encode(&DryRunRequest { method, request }));
         }
+        let Some(accepted) = self.accepted_risks.clone().filter(|_| may_have_risks(&method, &request)) else {
+            return self.exchange(path, request);
+        };
+        let message = encode(&RunChangeRequest { method, request, accepted });
+        let call = self.exchange("/longshore.admin.v1.Admin/RunChange", message);
+        let change = Arc::clone(&self.change);
+        Box::pin(async move {
+            match call.await {
+                Err(status) if is_unknown_method(&status) => {
+                    change.get_or_init(|| Change { needs_consent: true, classified: false, ..Change::default() });
+                    Ok(Bytes::new())
+                }
+                response => response,
+            }
+        })
+    }
+
+    fn exchange(&self, path: &'static str, message: Bytes) -> Call<Bytes> {
         let client = self.clone();
         Box::pin(async move {
             let response = match client.transport.clone() {

@@ -117,5 +117,8 @@ pub fn form(url: &str, fields: &[(&str, &str)]) -> HttpRequest {
 pub fn confirmation(url: &str, preview: &HttpResponse, typed_name: &str) -> HttpRequest {
     let hidden = |name| between(&preview.text(), &format!("name=\"{name}\" value=\""), "\"").replace("&amp;", "&");
     let (values, version) = (hidden("_values"), hidden("_version"));
-    form(url, &[("_step", "apply"), ("_values", &values), ("_version", &version), ("_confirm", typed_name)])
+    let consent = hidden("_consent");
+    let fields =
+        [("_values", values.as_str()), ("_version", &version), ("_consent", &consent), ("_confirm", typed_name)];
+    form(url, &[&[("_step", "apply")][..], &fields].concat())
 }

@@ -61,7 +61,9 @@ pub(crate) fn is_requested() -> bool {
 }
 
 /// Prints the plan, and returns [`Exit::DryRun`].
-pub(super) fn finish(Change { changed, summary, details, warnings, deletions, .. }: &Change) -> Result<(), Failure> {
+pub(super) fn finish(
+    Change { changed, summary, details, warnings, deletions, risks, .. }: &Change,
+) -> Result<(), Failure> {
     if PRINTS_JSON.get() == Some(&true) {
         let warnings = Vec::from_iter(warnings.iter().map(|warning| &warning.text));
         print_json(&json!({
@@ -71,6 +73,7 @@ pub(super) fn finish(Change { changed, summary, details, warnings, deletions, ..
             "details": details,
             "warnings": warnings,
             "deletions": deletions,
+            "risks": risks,
         }))?;
     } else {
         outln!("{}", escape(summary));

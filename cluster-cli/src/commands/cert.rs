@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use super::dns::name::served_names;
 use super::dns::rpc::dns_status;
-use crate::client::omitted;
-use crate::output::prompt::confirm_on_terminal;
 use clap::{Args, Subcommand};
 use itertools::Itertools as _;
+use policy::RiskKind;
 use proto::admin::set_cert_request::Source;
 use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, SetCertResponse, ShowCertRequest, ShowCertResponse};
 
+use crate::client::{consent, omitted};
 use crate::failure::describe_io_error;
 use crate::output::{errln, outln, print_json, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, Output, READ, WRITE};
@@ -47,9 +47,6 @@ registry's hostname: see `cluster-cli dns set`.")]
 pub(crate) struct CertSet {
     #[command(flatten)]
     source: CertSource,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -104,10 +101,10 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
         CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
         CertCommand::Show(common) => return print(common.output, &fetch_cert(&common.endpoints).await?),
         CertCommand::Renew(common) => (common, None),
-        CertCommand::Set(CertSet { source, yes, common }) => {
+        CertCommand::Set(CertSet { source, common }) => {
             let source = source.read()?;
             if let Some(Source::Given(given)) = &source {
-                confirm_lost_names(&common.endpoints, given, yes).await?;
+                confirm_lost_names(&common.endpoints, given).await?;
             }
             (common, source)
         }
@@ -126,15 +123,16 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
 }
 
 /// Warns about the names that clients could no longer use with this certificate.
-async fn confirm_lost_names(endpoints: &Endpoints, given: &GivenCert, yes: bool) -> Result<(), Failure> {
+async fn confirm_lost_names(endpoints: &Endpoints, given: &GivenCert) -> Result<(), Failure> {
     let Ok(pair) = tls::CertificatePair::parse(&given.chain, &given.key) else { return Ok(()) };
     let status = dns_status(endpoints, None).await?;
     let lost = served_names(&status).filter(|name| !pair.covers(name)).join(", ");
     if lost.is_empty() {
         return Ok(());
     }
-    errln!("warning: the certificate does not cover {lost}");
-    if yes { Ok(()) } else { confirm_on_terminal("Clients will reject it.") }
+    let text = format!("the certificate does not cover {lost}");
+    warn([&text]);
+    consent::obtain(&[RiskKind::LocksOut.of(text)]).map(drop)
 }
 
 fn read_pem(file: &Path) -> Result<String, Failure> {

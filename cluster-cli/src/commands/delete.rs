@@ -1,4 +1,4 @@
-//! `repo delete`, `image delete` and `tags delete`, and the confirmation and progress that `trash` shares with them.
+//! `repo delete`, `image delete` and `tags delete`, and the options and progress that `trash` shares with them.
 
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use proto::admin::{
 };
 use tokio::time::Instant;
 
-use crate::output::prompt::{require_answer, require_terminal};
 use crate::output::{errln, units};
 use crate::{Client, Endpoints, Failure, Output, READ, WRITE, value_parsers};
 
@@ -23,9 +22,6 @@ pub(crate) struct ChangeOptions {
     /// Show what would happen without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
     pub(crate) endpoints: Endpoints,
     #[command(flatten)]
@@ -57,8 +53,7 @@ Examples:
   cluster-cli image delete team/api:v1 --dry-run
   cluster-cli image delete team/api:v1 --yes
 
-This deletes every tag of the image, and the platform manifests, signatures and SBOMs that no other image uses. It asks
-for confirmation if the trash is off.")]
+This deletes every tag of the image, and the platform manifests, signatures and SBOMs that no other image uses.")]
 pub(crate) struct ImageArgs {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST
     #[arg(value_name = "IMAGE", value_parser = value_parsers::image_target)]
@@ -92,27 +87,14 @@ pub(crate) struct TagsArgs {
 }
 
 pub(crate) async fn repository(RepositoryArgs { repository, force, options }: RepositoryArgs) -> Result<(), Failure> {
-    let request = |dry_run| DeleteRepositoryRequest { repository: repository.to_string(), dry_run, force };
-    if options.should_confirm() {
-        let preview = options.endpoints.call(WRITE, &request(true), Client::delete_repository).await?;
-        confirm(repository.as_str(), &[preview])?;
-    }
-    options.finish(options.endpoints.call(WRITE, &request(options.dry_run), Client::delete_repository).await?).await
+    let request = DeleteRepositoryRequest { repository: repository.to_string(), dry_run: options.dry_run, force };
+    options.finish(options.endpoints.call(WRITE, &request, Client::delete_repository).await?).await
 }
 
 pub(crate) async fn image(
     ImageArgs { image: (repository, reference), force, options }: ImageArgs,
 ) -> Result<(), Failure> {
-    let mut request = DeleteImageRequest { repository: repository.to_string(), reference, dry_run: true, force };
-    if options.should_confirm() {
-        let preview = options.endpoints.call(WRITE, &request, Client::delete_image).await?;
-        if preview.trash_ms == 0 {
-            confirm(repository.as_str(), std::slice::from_ref(&preview))?;
-            // The tag may have moved while the prompt was open.
-            request.reference = preview.digest.unwrap_or(request.reference);
-        }
-    }
-    request.dry_run = options.dry_run;
+    let request = DeleteImageRequest { repository: repository.to_string(), reference, dry_run: options.dry_run, force };
     options.finish(options.endpoints.call(WRITE, &request, Client::delete_image).await?).await
 }
 
@@ -132,18 +114,7 @@ pub(crate) async fn tags(
     options.finish(options.endpoints.call(WRITE, &request, Client::delete_tags).await?).await
 }
 
-/// Asks the user to type `name`. Scripts must pass `--yes`.
-pub(crate) fn confirm(name: &str, previews: &[TrashOperation]) -> Result<(), Failure> {
-    require_terminal("this change", previews.iter().map(|preview| preview.summary.clone()).collect())?;
-    errln!("{}Type `{name}` to confirm:", previews.iter().map(render).collect::<String>());
-    require_answer(|answer| answer == name)
-}
-
 impl ChangeOptions {
-    pub(crate) fn should_confirm(&self) -> bool {
-        !self.dry_run && !self.yes
-    }
-
     /// Waits until the operation has ended, and prints its result.
     pub(crate) async fn finish(&self, mut operation: TrashOperation) -> Result<(), Failure> {
         let (repository, revision) = (operation.repository.clone(), operation.revision);

@@ -140,8 +140,9 @@ impl Session {
         bootstrap::form_cluster(&mut self.members, durability, |line| outln!("  {line}")).await?;
         if !self.members.iter().any(|member| member.plan.is_insecure) {
             let peers = self.members.iter().map(|member| member.plan.peer_address()).collect();
-            self.password_file =
-                Some(login::configure(&Endpoints::new(peers).quiet(), &self.data, self.options.open).await?);
+            self.password_file = Some(
+                login::configure(&Endpoints::new(peers).quiet().with_consent(), &self.data, self.options.open).await?,
+            );
         }
         if self.options.scan {
             match scan::start(&self.members, &self.data).await {

@@ -26,7 +26,7 @@ use crate::{CommonArgs, Endpoints, Failure, Output};
 pub(crate) async fn run(command: DnsCommand, own_address: Option<IpAddr>) -> Result<(), Failure> {
     match command {
         DnsCommand::Set(options) => name::set(options).await,
-        DnsCommand::Stop { yes, endpoints } => name::stop(yes, endpoints).await,
+        DnsCommand::Stop { endpoints } => name::stop(endpoints).await,
         DnsCommand::RemoveName { name, force, endpoints } => name::remove(name, force, endpoints).await,
         DnsCommand::Show(options) => show(options).await,
         DnsCommand::Explain { client, common } => explain_routing(client, common).await,

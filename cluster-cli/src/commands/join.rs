@@ -7,13 +7,14 @@ use std::time::Duration;
 use clap::Args;
 use domain::{Coordinates, MemberName, Token};
 use health::cluster::member_options;
-use proto::admin::{JoinRequest, JoinResponse};
+use policy::RiskKind;
+use proto::admin::{JoinRequest, JoinResponse, Risk};
 use tokio::net::UnixStream;
 
 use self::watch::watch_join;
 use crate::client::connect::connect_plaintext;
 use crate::client::wire::node_from_wire;
-use crate::client::{call_uninitialized_node, membership};
+use crate::client::{call_uninitialized_node, consent, membership};
 use crate::cluster::{Cluster, Node, short_cluster_id};
 use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
@@ -61,9 +62,6 @@ pub(crate) struct Join {
     /// Id of the member's node to replace. Its blob store is treated as lost, unless the new node has it
     #[arg(long, value_name = "NODE", conflicts_with = "attach")]
     replace: Option<u64>,
-    /// Replace the old node even if it is still running
-    #[arg(long, requires = "replace")]
-    yes: bool,
     /// Join as a witness, which votes, and stores blobs only while a region is down. Use it beside two regions
     #[arg(long, conflicts_with_all = ["replace", "attach"])]
     witness: bool,
@@ -81,14 +79,14 @@ pub(crate) struct Join {
 }
 
 pub(crate) async fn join(options: Join) -> Result<(), Failure> {
-    let Join { address, node, new_member, token, location, replace, yes, witness, no_wait, attach, skip_checks, setup } =
+    let Join { address, node, new_member, token, location, replace, witness, no_wait, attach, skip_checks, setup } =
         options;
     let token = token.read()?;
     let mut endpoints = Endpoints::new(vec![address.clone()]).quiet();
     // Skip the checks that need the status if it is unavailable. The cluster still validates the join.
     let cluster = if replace.is_some() { endpoints.cluster().await.ok() } else { None };
     if let Some((cluster, old)) = cluster.as_ref().zip(replace) {
-        check_replacement(cluster, &new_member, old, yes)?;
+        consent::obtain(check_replacement(cluster, &new_member, old)?.as_slice())?;
     }
     let mut new_node = None;
     let mut installed = None;
@@ -147,22 +145,19 @@ fn attach_command(address: &str, new_member: &NewMemberArgs) -> String {
     format!("cluster-cli join {address} --attach {}", member_options(new_member.region.as_str(), new_member.name()))
 }
 
-/// Fails if the node to be replaced belongs to a sibling, or if it still responds under its node id.
-fn check_replacement(cluster: &Cluster, new_member: &NewMemberArgs, old: u64, yes: bool) -> Result<(), Failure> {
-    let Some((region, member)) = cluster.region_of(old).zip(cluster.member_of(old)) else { return Ok(()) };
+/// Fails if the node to be replaced belongs to a sibling. It is a risk if it still responds under its node id.
+fn check_replacement(cluster: &Cluster, new_member: &NewMemberArgs, old: u64) -> Result<Option<Risk>, Failure> {
+    let Some((region, member)) = cluster.region_of(old).zip(cluster.member_of(old)) else { return Ok(None) };
     let name = &member.name;
     if region.name == new_member.region.as_str() && name != new_member.name() {
         let message = format!("node {old} belongs to member {name}, not to {}", new_member.name());
         return Err(Failure::refused(message, format!("check the node id, or pass --member {name}")));
     }
-    if yes || !member.is_reachable() {
-        return Ok(());
-    }
-    let message = format!(
-        "node {old} of {name} is up: replacing it removes it as a voter and marks all its blob replicas as lost"
+    let text = format!(
+        "node {old} of {name} is up: replacing it removes it as a voter and marks all its blob replicas as lost; check \
+         the node id, and stop that node first"
     );
-    let hint = "check the node id and stop that node first, or add --yes to replace it while it is running";
-    Err(Failure::refused(message, hint))
+    Ok(member.is_reachable().then(|| RiskKind::Irreversible.of(text)))
 }
 
 /// The join has started, so this is no error.
@@ -221,19 +216,18 @@ mod tests {
     fn replacing_running_node_needs_confirmation() {
         let mut cluster = cluster();
         let paris = new_member("paris", None);
-        assert_eq!(check_replacement(&cluster, &paris, 1, false).unwrap_err().exit, Exit::Refused);
-        assert_eq!(check_replacement(&cluster, &paris, 1, true), Ok(()));
-        assert_eq!(check_replacement(&cluster, &paris, 99, false), Ok(()));
+        assert!(check_replacement(&cluster, &paris, 1).unwrap().is_some());
+        assert_eq!(check_replacement(&cluster, &paris, 99), Ok(None));
         // A wiped node responds at the old address, but has no node id yet.
         cluster.regions[0].nodes[0].status.as_mut().unwrap().node = 0;
-        assert_eq!(check_replacement(&cluster, &paris, 1, false), Ok(()));
+        assert_eq!(check_replacement(&cluster, &paris, 1), Ok(None));
         cluster.regions[0].nodes[0].status = None;
-        assert_eq!(check_replacement(&cluster, &paris, 1, false), Ok(()));
+        assert_eq!(check_replacement(&cluster, &paris, 1), Ok(None));
     }
 
     #[test]
     fn replacing_the_node_of_a_sibling_names_that_member() {
-        let check = |member| check_replacement(&cluster_with_siblings(), &new_member("paris", member), 4, true);
+        let check = |member| check_replacement(&cluster_with_siblings(), &new_member("paris", member), 4);
         assert!(check(None).unwrap_err().hint.ends_with("--member paris-2"));
         assert_eq!(check(Some("paris-2")), Ok(()));
     }

@@ -3,21 +3,21 @@
 mod plan;
 pub(super) mod rpc;
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
 use domain::MemberName;
-use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse, Policy};
+use policy::RiskKind;
+use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse, Policy, Risk};
 
 use self::rpc::{impact_json, leave_request, preview_leave, send_leave};
+use crate::client::consent;
 use crate::cluster::Cluster;
 use crate::commands::delete::tag_list;
 use crate::commands::dns::name::check_leave;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::fetch_policies;
-use crate::output::prompt::{require_answer, require_terminal};
-use crate::output::{errln, out, outln, units};
+use crate::output::{errln, outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress, WRITE};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,15 +49,12 @@ pub(crate) struct Leave {
     /// Cancel a decommission in progress
     #[arg(long, conflicts_with_all = ["force", "dry_run"])]
     cancel: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
 
 pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
-    let Leave { scope, force, dry_run, cancel, yes, common: CommonArgs { endpoints, output } } = options;
+    let Leave { scope, force, dry_run, cancel, common: CommonArgs { endpoints, output } } = options;
     if cancel {
         return cancel_leave(&endpoints, &scope, output).await;
     }
@@ -90,11 +87,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
         plan::check_whole_region(&name, &impact, force)?;
         errln!("{name} has {} members, which leave one at a time", earlier.len() + 1);
     }
-    // In a script, `--force` implies `--yes`. On a terminal, the user must still confirm.
-    let is_confirmed = yes || (force && !std::io::stdin().is_terminal());
-    if !is_confirmed {
-        confirm(&scope, &impact, force)?;
-    }
+    confirm(&endpoints, &scope, &impact, force).await?;
     let removal = Removal { endpoints: &endpoints, force, is_quiet: output.json };
     let revision = removal.run(&earlier, &scope, &impact).await?;
 
@@ -281,12 +274,22 @@ fn affected_repositories(impact: &LeaveResponse) -> Option<String> {
     (!impact.repositories.is_empty()).then(|| format!("used by {names}"))
 }
 
-/// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
-fn confirm(scope: &Scope, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
-    require_terminal(&format!("permanently removing {scope}"), vec![describe_impact(scope, impact, force)])?;
-    outln!("{}", describe_impact(scope, impact, force));
-    out!("Permanently remove {scope} from the cluster? Type the {} name to confirm: ", scope.kind());
-    require_answer(|answer| answer == scope.name())
+/// Without `force`, the node refuses to lose a blob. With it, the loss may grow while the user reads the question.
+async fn confirm(endpoints: &Endpoints, scope: &Scope, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
+    let mut impact = impact.clone();
+    while consent::obtain(&risks(scope, &impact, force))? && force {
+        impact = preview_leave(endpoints, scope, force, |_| {}).await?;
+    }
+    Ok(())
+}
+
+fn risks(scope: &Scope, impact: &LeaveResponse, force: bool) -> Vec<Risk> {
+    let text = describe_impact(scope, impact, force);
+    let mut risks = vec![RiskKind::Irreversible.of_each(&text, [scope])];
+    if force && impact.last_copies > 0 {
+        risks.push(RiskKind::DeletesImages.of_each(&text, [impact.last_copies, impact.last_copy_bytes]));
+    }
+    risks.into_iter().map(|risk| Risk { name_to_type: scope.name().to_string(), ..risk }).collect()
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 
 use clap::Args;
 use domain::RegionName;
-use proto::admin::MergeRegionRequest;
+use policy::RiskKind;
+use proto::admin::{MergeRegionRequest, Risk};
 
-use crate::output::prompt::{require_answer, require_terminal};
-use crate::output::{errln, units, warn};
+use crate::client::consent;
+use crate::output::{units, warn};
 use crate::value_parsers::region_name;
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -31,15 +32,12 @@ pub(crate) struct MergeRegion {
     /// Check the merge without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
 
 pub(crate) async fn merge(options: MergeRegion) -> Result<(), Failure> {
-    let MergeRegion { source, target, dry_run, yes, common: CommonArgs { endpoints, output } } = options;
+    let MergeRegion { source, target, dry_run, common: CommonArgs { endpoints, output } } = options;
     if source == target {
         return Err(Failure::usage(format!("cannot merge {source} into itself"), "name another region with --into"));
     }
@@ -50,11 +48,7 @@ pub(crate) async fn merge(options: MergeRegion) -> Result<(), Failure> {
     if dry_run {
         return output.print(&preview, |_| effect + "\n");
     }
-    if !yes {
-        require_terminal(&format!("permanently merging {source}"), vec![effect.clone()])?;
-        errln!("{effect}\nThis cannot be undone. Type {source} to confirm:");
-        require_answer(|answer| answer == source.as_str())?;
-    }
+    consent::obtain(&[Risk { name_to_type: source.to_string(), ..RiskKind::Irreversible.of(effect) }])?;
     let request = MergeRegionRequest { dry_run: false, ..request };
     let merged = endpoints.call(WRITE, &request, Client::merge_region).await?;
     let revision = units::thousands(merged.revision);

@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use policy::QuotaLimits;
-use proto::admin::check_setting_request::Setting;
 use proto::admin::{
-    CheckSettingRequest, CreateNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse, Namespace,
-    RemoveNamespaceRequest, ShowNamespaceRequest,
+    CreateNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse, Namespace, RemoveNamespaceRequest,
+    ShowNamespaceRequest,
 };
 use tokio::time::Instant;
 
-use crate::client::{CallOptions, dry_run};
-use crate::commands::delete::{STALL_TIMEOUT, confirm, tag_list};
+use crate::client::CallOptions;
+use crate::commands::delete::{STALL_TIMEOUT, tag_list};
 use crate::commands::listing::{self, ListOptions, QUERY};
-use crate::output::{errln, table, units, warn};
+use crate::output::{errln, table, units};
 use crate::{Client, CommonArgs, Failure, Progress, value_parsers};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,9 +63,6 @@ pub(crate) struct Remove {
     /// Also delete the images that have an immutable tag or a retention hold
     #[arg(long)]
     force: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
 }
 
 pub(crate) fn parse_name(text: &str) -> Result<String, String> {
@@ -106,20 +102,9 @@ pub(crate) async fn run(command: NamespaceCommand) -> Result<(), Failure> {
     }
 }
 
-async fn remove(Remove { target, purge, force, yes }: Remove) -> Result<(), Failure> {
+async fn remove(Remove { target, purge, force }: Remove) -> Result<(), Failure> {
     let name = &target.namespace;
     let request = RemoveNamespaceRequest { namespace: name.clone(), purge, force };
-    if !dry_run::is_requested() {
-        let setting = Some(Setting::RemoveNamespace(request.clone()));
-        let check = CheckSettingRequest { setting, compare_only: false };
-        let preview = target.common.endpoints.call(QUERY, &check, Client::check_setting).await?;
-        let planned = preview.planned.unwrap_or_default();
-        errln!("{}\n  {}", planned.summary, planned.details.join("\n  "));
-        warn(&preview.warnings);
-        if !yes {
-            confirm(name, &[])?;
-        }
-    }
     let revision = target.common.endpoints.call(CHANGE, &request, Client::remove_namespace).await?.revision;
     let left = await_removal(&target).await?;
     target.common.output.print(&left, |_| format!("removed the namespace {name}\n"))?;

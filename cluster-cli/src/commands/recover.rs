@@ -36,9 +36,6 @@ pub(crate) struct Recover {
     /// Show what --confirm would delete without changing anything
     #[arg(long, requires = "confirm")]
     dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long, requires = "confirm")]
-    yes: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -51,10 +48,10 @@ struct SurvivorReport {
     silent: Vec<String>,
 }
 
-pub(crate) async fn recover(Recover { confirm, dry_run, yes, common }: Recover) -> Result<(), Failure> {
+pub(crate) async fn recover(Recover { confirm, dry_run, common }: Recover) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
     if confirm {
-        return confirm::run(&endpoints, output, dry_run, yes).await;
+        return confirm::run(&endpoints, output, dry_run).await;
     }
     let responses = join_all(endpoints.list.iter().map(|endpoint| request_node_status(endpoint, STATUS_TIMEOUT))).await;
     let mut report = SurvivorReport { survivors: Vec::new(), silent: Vec::new() };

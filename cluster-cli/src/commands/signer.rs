@@ -6,10 +6,10 @@ use clap::{ArgGroup, Args, Subcommand};
 use domain::Rejection;
 use itertools::Itertools as _;
 use policy::gates::{normalize_trust, refuse_private_key};
-use proto::admin::{ListSignersRequest, ListSignersResponse, PreviewChangeResponse, SetSignerRequest, SignerTrust};
+use proto::admin::{ListSignersRequest, ListSignersResponse, SetSignerRequest, SignerTrust};
 
 use crate::client::omitted;
-use crate::commands::listing::{self, ListOptions, QUERY};
+use crate::commands::listing::{self, ListOptions};
 use crate::commands::policies::preview::Review;
 use crate::options::read_text;
 use crate::output::{Cell, table, units, warn};
@@ -111,17 +111,14 @@ async fn add(options: SignerAdd) -> Result<(), Failure> {
     change(SetSignerRequest { name, trust, replace, keep, ..SetSignerRequest::default() }, review, common).await
 }
 
-/// First says what the change does to gates, and asks on a terminal if it affects any.
 async fn change(request: SetSignerRequest, review: Review, common: CommonArgs) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
-    let trial = SetSignerRequest { dry_run: true, ..request.clone() };
-    let mut response = endpoints.call(QUERY, &trial, Client::set_signer).await?;
+    let request = SetSignerRequest { dry_run: review.dry_run, ..request };
+    let response = endpoints.call(WRITE, &request, Client::set_signer).await?;
     warn(&response.warnings);
     if review.dry_run {
         return output.print(&response, |_| "dry run: nothing was changed\n".to_owned());
     }
-    review.confirm(&PreviewChangeResponse { destructive: !response.warnings.is_empty(), ..Default::default() })?;
-    response = endpoints.call(WRITE, &request, Client::set_signer).await?;
     let name = &request.name;
     let revision = units::thousands(response.revision);
     output.print(&response, |_| match &request.trust {

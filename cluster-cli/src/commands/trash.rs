@@ -1,9 +1,10 @@
 //! `trash`: lists, restores and purges deleted images, tags and repositories.
 
 use clap::{Args, Subcommand};
-use proto::admin::{ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashItem};
+use proto::admin::{ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, Risk, TrashItem};
 
-use super::delete::{ChangeOptions, confirm, tag_list};
+use super::delete::{ChangeOptions, tag_list};
+use crate::client::consent;
 use crate::commands::listing;
 use crate::output::{Cell, errln, table, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
@@ -169,11 +170,22 @@ async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Re
         return Err(Failure::usage("--recursive needs --since REVISION", hint));
     }
     let targets = selection.resolve(&options.endpoints, since.unwrap_or(0)).await?;
-    for (position, (repository, reference)) in targets.iter().cloned().enumerate() {
-        // The last dry run warns about the combined result.
-        let earlier = if options.dry_run && position + 1 == targets.len() { &targets[..position] } else { &[] };
+    let request = |position: usize, dry_run: bool| {
+        let (repository, reference) = targets[position].clone();
+        // The last dry run covers the combined result.
+        let earlier = if dry_run && position + 1 == targets.len() { &targets[..position] } else { &[] };
         let earlier = earlier.iter().take(COMBINED_RESTORES_MAX).map(|(name, _)| name.clone()).collect();
-        let request = RestoreTrashRequest { repository, reference, since, dry_run: options.dry_run, earlier };
+        RestoreTrashRequest { repository, reference, since, dry_run, earlier }
+    };
+    // A restore that is refused reports that in its turn, after the others.
+    if targets.len() > 1
+        && !consent::is_given()
+        && let Ok(risks) = options.endpoints.risks(&request(targets.len() - 1, true), Client::restore_trash).await
+    {
+        consent::obtain(&risks)?;
+    }
+    for position in 0..targets.len() {
+        let request = request(position, options.dry_run);
         options.finish(options.endpoints.call(WRITE, &request, Client::restore_trash).await?).await?;
     }
     Ok(())
@@ -181,18 +193,18 @@ async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Re
 
 async fn purge(TrashPurge { selection, force, options }: TrashPurge) -> Result<(), Failure> {
     let targets = selection.resolve(&options.endpoints, 0).await?;
-    let request = |(repository, reference)| PurgeTrashRequest { repository, reference, dry_run: true, force };
+    let dry_run = options.dry_run;
+    let request = |(repository, reference)| PurgeTrashRequest { repository, reference, dry_run, force };
     let requests = Vec::from_iter(targets.into_iter().map(request));
-    if options.should_confirm() && !requests.is_empty() {
-        let mut previews = Vec::new();
+    if selection.recursive && !consent::is_given() {
+        let mut risks = Vec::new();
         for request in &requests {
-            previews.push(options.endpoints.call(WRITE, request, Client::purge_trash).await?);
+            risks.extend(options.endpoints.risks(request, Client::purge_trash).await?);
         }
-        let name = selection.target.split([':', '@']).next().filter(|name| !matches!(*name, "" | "/"));
-        confirm(name.unwrap_or("all repositories"), &previews)?;
+        let name = if matches!(selection.target.as_str(), "" | "/") { "all repositories" } else { &selection.target };
+        consent::obtain(&Vec::from_iter(risks.into_iter().map(|risk| Risk { name_to_type: name.to_owned(), ..risk })))?;
     }
-    for mut request in requests {
-        request.dry_run = options.dry_run;
+    for request in requests {
         options.finish(options.endpoints.call(WRITE, &request, Client::purge_trash).await?).await?;
     }
     Ok(())

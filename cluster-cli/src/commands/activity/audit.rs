@@ -9,13 +9,15 @@ use std::time::Duration;
 use clap::Args;
 use domain::audit::ChainHash;
 use domain::digest::decode_hex;
+use policy::RiskKind;
 use proto::admin::{AuditRequest, KeepAuditRequest};
 
 use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
+use crate::client::consent;
 use crate::output::{self, Cell, errln, out, print_json, table, units};
 use crate::value_parsers::duration_ms;
-use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, READ, WRITE};
 
 /// How long the node holds a request open while waiting for new records. Also the delay before a retry.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,6 +78,7 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
     if keep.is_some() || keep_records.is_some() {
         let request = KeepAuditRequest { records: keep_records, age_ms: keep };
+        confirm_retention(&endpoints, &request).await?;
         let retention = endpoints.call(WRITE, &request, Client::keep_audit).await?;
         let (records, age) = (units::thousands(retention.records), units::duration_ms(retention.age_ms));
         let revision = units::thousands(retention.revision);
@@ -112,6 +115,14 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
         result = printing => result,
         _ = tokio::signal::ctrl_c(), if follow => Ok(()),
     }
+}
+
+async fn confirm_retention(endpoints: &Endpoints, request: &KeepAuditRequest) -> Result<(), Failure> {
+    let current = endpoints.call(READ, &AuditRequest::default(), Client::audit).await?;
+    let is_lower = request.records.is_some_and(|records| records < current.records_max)
+        || request.age_ms.is_some_and(|age_ms| age_ms < current.age_ms_max);
+    let risk = is_lower.then(|| RiskKind::Irreversible.of("the audit records beyond the new limit are deleted"));
+    consent::obtain(risk.as_slice()).map(drop)
 }
 
 fn parse_chain_hash(text: &str) -> Result<ChainHash, Failure> {

@@ -6,15 +6,16 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use domain::event::Kind;
 use domain::text::escape;
+use policy::RiskKind;
 use proto::admin::events_request::Start;
 use proto::admin::{EventKinds, EventsRequest, EventsResponse, SetEventsRequest, SetEventsResponse};
 use serde_json::Value;
 
-use crate::client::CallOptions;
+use crate::client::{CallOptions, consent};
 use crate::commands::listing;
 use crate::output::{Json, errln, outln, print_json, units};
 use crate::value_parsers::duration_ms;
-use crate::{Client, CommonArgs, Exit, Failure, WRITE};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
 /// How long `--follow` waits before retrying when the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -72,6 +73,18 @@ pub(crate) struct EventRetention {
     record: Option<Vec<Kind>>,
 }
 
+async fn confirm_retention(endpoints: &Endpoints, request: &SetEventsRequest) -> Result<(), Failure> {
+    if request.events_max.is_none() && request.age_ms_max.is_none() {
+        return Ok(());
+    }
+    // An empty request only reads the settings.
+    let current = endpoints.call(WRITE, &SetEventsRequest::default(), Client::set_events).await?;
+    let is_lower = request.events_max.is_some_and(|events| events < current.events_max)
+        || request.age_ms_max.is_some_and(|age_ms| age_ms < current.age_ms_max);
+    let risk = is_lower.then(|| RiskKind::Irreversible.of("the events beyond the new limit are deleted"));
+    consent::obtain(risk.as_slice()).map(drop)
+}
+
 pub(crate) async fn run(options: Events) -> Result<(), Failure> {
     if options.keep == EventRetention::default() {
         return tokio::select! {
@@ -82,6 +95,7 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
     let EventRetention { keep: age_ms_max, keep_events: events_max, record } = options.keep;
     let record = record.map(|kinds| EventKinds { names: kind_names(&kinds) });
     let request = SetEventsRequest { events_max, age_ms_max, record, ..Default::default() };
+    confirm_retention(&options.common.endpoints, &request).await?;
     let rules = options.common.endpoints.call(WRITE, &request, Client::set_events).await?;
 
     let (events, age) = (units::thousands(rules.events_max), units::duration_ms(rules.age_ms_max));

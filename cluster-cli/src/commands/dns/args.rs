@@ -17,9 +17,6 @@ pub(crate) enum DnsCommand {
     Set(DnsSet),
     /// Stop serving DNS for the registry's hostname
     Stop {
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
         #[command(flatten)]
         endpoints: Endpoints,
     },
@@ -131,9 +128,6 @@ pub(crate) struct DnsSet {
     /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). "" allows any
     #[arg(long = "caa", value_name = "DOMAIN")]
     pub(crate) issuers: Vec<String>,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) endpoints: Endpoints,
 }

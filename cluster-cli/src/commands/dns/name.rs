@@ -3,13 +3,14 @@
 use health::cluster::{MemberEntry, RegionState};
 use health::name::{CERTIFICATE, DELEGATION, Outcome};
 use itertools::Itertools as _;
+use policy::RiskKind;
 use proto::admin::set_dns_request::Change;
 use proto::admin::{DnsName, ShowDnsResponse};
 
 use super::args::DnsSet;
 use super::rpc::{change_dns, dns_status};
+use crate::client::consent;
 use crate::cluster::Cluster;
-use crate::output::prompt::confirm_on_terminal;
 use crate::output::{outln, units};
 use crate::{Endpoints, Failure};
 
@@ -24,16 +25,16 @@ pub(in crate::commands) fn served_names(status: &ShowDnsResponse) -> impl Iterat
 }
 
 pub(super) async fn set(options: DnsSet) -> Result<(), Failure> {
-    let DnsSet { name, ttl, regions_per_answer, issuers, yes, endpoints } = options;
+    let DnsSet { name, ttl, regions_per_answer, issuers, endpoints } = options;
     let name = name.trim_end_matches('.').to_owned();
     if name.is_empty() {
         return Err(Failure::usage("the domain name is empty", "specify a name such as registry.example.com"));
     }
     let old = dns_status(&endpoints, None).await?.name;
-    if let Some(DnsName { name: current, .. }) =
-        old.as_ref().filter(|old| !old.name.eq_ignore_ascii_case(&name) && !yes)
-    {
-        confirm_on_terminal(&format!("This changes the registry's name from {current} to {name}."))?;
+    if let Some(DnsName { name: current, .. }) = old.as_ref().filter(|old| !old.name.eq_ignore_ascii_case(&name)) {
+        consent::obtain(
+            &[RiskKind::LocksOut.of(format!("this changes the registry's name from {current} to {name}"))],
+        )?;
     }
     let mut zone = old.map_or_else(|| new_zone(&name), |old| DnsName { name: name.clone(), ..old });
     zone.ttl_s = ttl.map_or(zone.ttl_s, |ms| u32::try_from(ms / 1000).unwrap_or(u32::MAX));
@@ -55,10 +56,10 @@ pub(super) async fn set(options: DnsSet) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn stop(yes: bool, endpoints: Endpoints) -> Result<(), Failure> {
+pub(super) async fn stop(endpoints: Endpoints) -> Result<(), Failure> {
     let names = served_names(&dns_status(&endpoints, None).await?).join(", ");
-    if !yes && !names.is_empty() {
-        confirm_on_terminal(&format!("The nodes will stop answering for {names}, so clients may lose the registry."))?;
+    if !names.is_empty() {
+        consent::obtain(&[RiskKind::LocksOut.of(format!("the nodes stop answering for {names}"))])?;
     }
     // An empty name turns DNS off.
     let revision = change_dns(&endpoints, Change::Name(DnsName::default())).await?;

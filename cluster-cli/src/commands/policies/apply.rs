@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use domain::encoding;
 use domain::text::escape;
-use proto::admin::PreviewChangeResponse;
+use proto::admin::{PreviewChangeResponse, Risk};
 use serde::Serialize;
 
 use self::effects::Effect;
@@ -31,6 +31,7 @@ use self::kinds::Names;
 use self::plan::{Plan, Status};
 use self::review::Reviewer;
 use self::values::Environment;
+use crate::client::consent;
 use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
 use crate::failure::describe_io_error;
@@ -95,6 +96,8 @@ struct Report {
     has_uncompared_secrets: bool,
     /// The combined result of all changes to policies and upstreams.
     preview: PreviewChangeResponse,
+    /// The effects of all changes that need consent.
+    risks: Vec<Risk>,
     /// The revision of the last request that succeeded.
     revision: Option<u64>,
     /// By the name of each new webhook. `None` without `--show-secrets`.
@@ -129,8 +132,10 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     if !options.common.output.json {
         print_plan(&report);
     }
-    if !dry_run && !options.common.output.json {
-        options.review.confirm(&report.preview)?;
+    if !dry_run && consent::obtain(&report.risks)? {
+        for request in report.plan.previews.iter().filter(|request| request.policies.len() > 1) {
+            preview::confirm_again(&endpoints, request).await?;
+        }
     }
     let result = if dry_run { Ok(()) } else { execute(&endpoints, options.show_secrets, &mut report).await };
     if options.common.output.json {
@@ -205,11 +210,15 @@ async fn execute(endpoints: &Endpoints, show_secrets: bool, report: &mut Report)
     let Plan { steps, changes, .. } = &mut report.plan;
     let last_steps: BTreeMap<_, _> = steps.iter().enumerate().map(|(index, step)| (&step.id, index)).collect();
     let positions: BTreeMap<_, _> = changes.iter().enumerate().map(|(index, it)| (it.id.clone(), index)).collect();
+    let policy_steps = steps.iter().filter(|step| step.phase == Phase::Policies).count();
+    let confirmed = endpoints.with_consent();
     let progress = Progress::stderr();
     let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
     for (index, step) in steps.iter().enumerate() {
         progress.show(&format!("sent {index} of {} requests", steps.len()));
         let change = &mut changes[positions[&step.id]];
+        // See `preview::confirm_again`.
+        let endpoints = if step.phase == Phase::Policies && policy_steps > 1 { &confirmed } else { endpoints };
         let sent = tokio::select! {
             sent = rpc::send(endpoints, &step.request) => sent,
             Ok(()) = &mut interrupt => Err(Failure::failed("interrupted; the change may have taken effect", "")),

@@ -17,6 +17,7 @@ use serde_json::json;
 use self::args::{Admission, PolicyCommand, PolicyRemove, PolicySet};
 use self::placement::{placement_report, render_scan, scan_json};
 use self::rpc::{acts_for_team, fetch_policies, group_teams, policies_json, set_policy, set_policy_in_turn};
+use crate::client::consent;
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::preview::{self, Review};
 use crate::output::{self, Cell, errln, out, outln, table, units};
@@ -92,10 +93,13 @@ async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyReques
         }
         return Ok(());
     }
+    if consent::obtain(&preview::risks(&preview))? && requests.len() > 1 {
+        preview::confirm_again(endpoints, &all).await?;
+    }
     for request in requests {
         let revision = match requests {
             [_] => set_policy(endpoints, request).await?,
-            _ => set_policy_in_turn(endpoints, request).await?,
+            _ => set_policy_in_turn(&endpoints.with_consent(), request).await?,
         };
         let summary =
             if request.remove { "policy removed".to_owned() } else { describe_result(request, &preview) + "," };

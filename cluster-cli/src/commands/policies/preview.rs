@@ -1,14 +1,12 @@
-//! Shows what a change would delete or unprotect before it is made, and asks for confirmation on a terminal.
+//! Shows what a change would delete or unprotect before it is made.
 
-use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use std::time::Duration;
 
 use clap::Args;
 use itertools::Itertools as _;
-use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
+use proto::admin::{PreviewChangeRequest, PreviewChangeResponse, Risk};
 
-use crate::client::CallOptions;
-use crate::output::prompt::require_answer;
+use crate::client::{CallOptions, consent};
 use crate::output::{errln, out, print_json, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Failure};
 
@@ -19,28 +17,16 @@ pub(crate) struct Review {
     /// Show what would happen without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do not ask before images are deleted or a protection ends. Without a terminal, the command never asks
-    #[arg(long, short)]
-    yes: bool,
 }
 
 impl Review {
-    pub(crate) fn confirm(self, preview: &PreviewChangeResponse) -> Result<(), Failure> {
-        let is_interactive = stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal();
-        if self.dry_run || self.yes || !preview.destructive || !is_interactive {
-            return Ok(());
-        }
-        errln!("Continue? [y/N]");
-        require_answer(|answer| matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
-    }
-
-    /// Previews `request`, and asks for confirmation if needed. True if the change is to be made, false in a dry run.
+    /// Previews `request`. True if the change is to be made, false in a dry run.
     pub(crate) async fn approve(self, common: &CommonArgs, request: PreviewChangeRequest) -> Result<bool, Failure> {
         self.present(common, &fetch(&common.endpoints, &request).await?)?;
         Ok(!self.dry_run)
     }
 
-    /// Prints the preview and has it confirmed. It is the output of a dry run, and otherwise goes to standard error.
+    /// Prints the preview. It is the output of a dry run, and otherwise goes to standard error.
     pub(crate) fn present(self, common: &CommonArgs, preview: &PreviewChangeResponse) -> Result<(), Failure> {
         if !self.dry_run {
             let details =
@@ -55,7 +41,7 @@ impl Review {
         if self.dry_run {
             errln!("dry run: nothing was changed");
         }
-        self.confirm(preview)
+        Ok(())
     }
 }
 
@@ -82,4 +68,15 @@ pub(crate) async fn fetch(
     request: &PreviewChangeRequest,
 ) -> Result<PreviewChangeResponse, Failure> {
     endpoints.call(PREVIEW, request, Client::preview_change).await
+}
+
+pub(crate) fn risks(preview: &PreviewChangeResponse) -> Vec<Risk> {
+    consent::reported(&preview.risks, preview.classified)
+}
+
+/// Asks until a new preview has no further risk. It stands in for the node's own check where several requests make one
+/// change of policies, because the steps between them have risks that the change as a whole has not.
+pub(crate) async fn confirm_again(endpoints: &Endpoints, request: &PreviewChangeRequest) -> Result<(), Failure> {
+    while consent::obtain(&risks(&fetch(endpoints, request).await?))? {}
+    Ok(())
 }

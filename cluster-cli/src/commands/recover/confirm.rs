@@ -1,21 +1,20 @@
 //! `recover --confirm`: lets nodes delete the files that they have kept since a restore, recovery or rejoin.
 
-use std::io::{IsTerminal as _, stdin};
-
+use policy::RiskKind;
 use proto::admin::{ConfirmRestoreRequest, UnconfirmedStore};
 
-use crate::output::prompt::require_answer;
+use crate::client::consent;
 use crate::output::{errln, units};
 use crate::{Client, Endpoints, Failure, Output, WRITE};
 
-pub(super) async fn run(endpoints: &Endpoints, output: Output, dry_run: bool, yes: bool) -> Result<(), Failure> {
-    let should_ask = !dry_run && !yes && stdin().is_terminal();
+pub(super) async fn run(endpoints: &Endpoints, output: Output, dry_run: bool) -> Result<(), Failure> {
+    let should_ask = !consent::is_given();
     let request = ConfirmRestoreRequest { dry_run: dry_run || should_ask, nodes: Vec::new() };
     let mut response = endpoints.call(WRITE, &request, Client::confirm_restore).await?;
     let nodes: Vec<u64> = response.stores.iter().filter(|store| store.unconfirmed).map(|store| store.node).collect();
     if should_ask && !nodes.is_empty() {
-        errln!("{}Another backup may need these files. Type yes to confirm:", render(&response.stores, true));
-        require_answer(|answer| answer == "yes")?;
+        errln!("{}", render(&response.stores, true).trim_end());
+        consent::obtain(&[RiskKind::Irreversible.of("another backup may need these files")])?;
         // Confirm only the nodes that the preview covered.
         let request = ConfirmRestoreRequest { dry_run: false, nodes };
         response.stores.retain(|store| !store.unconfirmed);

@@ -29,7 +29,7 @@ const QUERIES: &[(&str, &str)] = &[
     ("nnnnaa", "SurveyPolicy SurveyRetention Removals"),
     ("nnnnna", "PlanImport"),
     ("nhhhhh", "ListDeployments"),
-    ("aaaaaa", "DryRun"),
+    ("aaaaaa", "DryRun RunChange"),
 ];
 
 const CHANGES: &[(&str, &str)] = &[
@@ -102,7 +102,9 @@ async fn wrong_answers(method: &str, callers: &[Api]) -> Vec<String> {
     for ((name, caller), expected) in CALLERS.iter().zip(callers).zip(expected.chars()) {
         // An allowed change is only tried as a dry run, so that the next caller finds the same state.
         let real = (!is_change || matches!(expected, 'n' | 'h')).then(|| post(method, message(method)));
-        for request in real.into_iter().chain(is_change.then(|| post("DryRun", plan.encode_to_vec()))) {
+        // The request of a dry run also decodes as that of `RunChange`.
+        let guarded = (is_change && real.is_some()).then(|| post("RunChange", plan.encode_to_vec()));
+        for request in real.into_iter().chain(guarded).chain(is_change.then(|| post("DryRun", plan.encode_to_vec()))) {
             let response = caller.send(request).await;
             let text = String::from_utf8_lossy(&response.body);
             let is_right = match response.status.as_u16() {

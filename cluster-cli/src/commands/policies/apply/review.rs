@@ -1,6 +1,6 @@
 //! Has a node compare the secrets of a file, and check and preview its changes, before anything changes.
 
-use proto::admin::{CheckSettingRequest, CheckSettingResponse, PreviewChangeResponse};
+use proto::admin::{CheckSettingRequest, CheckSettingResponse, PreviewChangeResponse, Risk};
 
 use super::document::Problem;
 use super::effects;
@@ -10,6 +10,7 @@ use super::plan::{self, Plan};
 use super::resource::ResourceId;
 use super::steps::{Phase, Step};
 use super::{Report, rpc};
+use crate::client::consent;
 use crate::commands::policies::preview;
 use crate::{Endpoints, Exit, Failure, Progress};
 
@@ -19,6 +20,7 @@ pub(crate) struct Reviewer<'a> {
     is_dry_run: bool,
     may_operate: bool,
     problems: Vec<Problem>,
+    risks: Vec<Risk>,
 }
 
 impl<'a> Reviewer<'a> {
@@ -28,7 +30,7 @@ impl<'a> Reviewer<'a> {
         is_dry_run: bool,
     ) -> Result<Reviewer<'a>, Failure> {
         let may_operate = rpc::may_operate(endpoints).await?;
-        Ok(Reviewer { endpoints, file, is_dry_run, may_operate, problems: Vec::new() })
+        Ok(Reviewer { endpoints, file, is_dry_run, may_operate, problems: Vec::new(), risks: Vec::new() })
     }
 
     /// The node's refusals become problems of the plan.
@@ -51,12 +53,13 @@ impl<'a> Reviewer<'a> {
         if !self.problems.is_empty() {
             return Ok(Report { plan: Plan { problems: self.problems, ..plan }, ..Report::default() });
         }
-        let destructive = plan.steps.iter().any(|step| step.phase == Phase::RemoveNamespaces);
+        let destructive = !self.risks.is_empty();
         let mut combined = PreviewChangeResponse { complete: true, destructive, ..Default::default() };
         let mut effects = Vec::new();
         for request in &plan.previews {
             let part = preview::fetch(self.endpoints, request).await?;
             if !request.policies.is_empty() {
+                self.risks.extend(preview::risks(&part));
                 effects.extend(effects::by_prefix(&part, cluster.next_retention_ms));
             }
             add_preview(&mut combined, part);
@@ -71,6 +74,7 @@ impl<'a> Reviewer<'a> {
             plan,
             effects,
             preview: combined,
+            risks: self.risks,
             ..Report::default()
         })
     }
@@ -110,6 +114,10 @@ impl<'a> Reviewer<'a> {
             }
             let request = CheckSettingRequest { setting: step.check.clone(), compare_only: false };
             let response = self.ask(&step.id, request).await?;
+            // The check of a policy covers only a part of its request, so the preview has those risks.
+            if let Some(planned) = response.planned.as_ref().filter(|_| step.phase != Phase::Policies) {
+                self.risks.extend(consent::reported(&planned.risks, planned.classified));
+            }
             let found = response.planned.unwrap_or_default().warnings;
             let current = found.into_iter().filter(|warning| !step.obsolete_warnings.contains(&warning.code()));
             warnings.extend(current.map(|warning| (step.id.clone(), warning.text)));
@@ -143,5 +151,6 @@ fn add_preview(combined: &mut PreviewChangeResponse, part: PreviewChangeResponse
     combined.unprotected.extend(part.unprotected);
     combined.effects.extend(part.effects);
     combined.complete &= part.complete;
+    combined.risks.extend(part.risks);
     combined.destructive |= part.destructive;
 }

@@ -25,13 +25,15 @@ use crate::registries::export::Options;
 use crate::registries::{remotes, sites};
 use crate::resources::namespaces::{NamespaceName, overview};
 use crate::resources::{self, inventory};
-use crate::runner::{Access, Intent};
+use crate::runner::{Access, Consent, Intent};
 use crate::supply_chain::{blocks, gates, scan, signers};
 use crate::{Context, Error, ErrorKind, Operation, types};
 
 /// What `cluster-cli` expects of a change.
 const CLI_INTENT: Intent =
     Intent { always_commit: true, skip_preview: true, skip_password_warning: true, fall_back_to_team_policy: true };
+
+const RUN_CHANGE: &str = "RunChange";
 
 /// Takes an encoded request, and returns the encoded response.
 type Query = fn(Context, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Error>>;
@@ -140,7 +142,7 @@ queries! {
 }
 
 pub fn is_change(method: &str) -> bool {
-    changes::find(method).is_some()
+    method == RUN_CHANGE || changes::find(method).is_some()
 }
 
 pub fn has_method(method: &str) -> bool {
@@ -150,13 +152,21 @@ pub fn has_method(method: &str) -> bool {
 /// Serves a method with one request and one response. For an operator's key, the listener has checked the role.
 #[boxed]
 pub async fn call(context: Context, method: &str, request: Bytes) -> Result<Bytes, Error> {
+    if method == RUN_CHANGE {
+        return run_change(context, decode(request)?).await;
+    }
     if let Some(change) = changes::find(method) {
+        let may_have_risks = proto::rpc::may_have_risks(method, &request);
         let (response, report) = change(context.with_intent(CLI_INTENT), request).await?;
+        debug_assert!(
+            may_have_risks || report.change.iter().all(|change| change.risks.is_empty()),
+            "`may_have_risks` must list {method}, or the CLI does not ask"
+        );
         // Concatenated protobuf messages decode as one.
         return Ok([response, report.encode_to_vec()].concat().into());
     }
     let Some((access, query)) = find_query(method) else {
-        let unknown = || Error::not_found("this node has no such method", "ask an operator to upgrade the registry");
+        let unknown = || Error::not_found(proto::rpc::UNKNOWN_METHOD, "ask an operator to upgrade the registry");
         let role = Operation::from_method(method).ok_or_else(unknown)?.role();
         let hint = format!("ask an owner to run `cluster-cli operator invite NAME --role {role}`");
         return Err(context.denied(format!("this needs an operator's key with the role `{role}`"), &hint));
@@ -235,6 +245,27 @@ async fn dry_run(context: Context, request: types::DryRunRequest) -> Result<type
     let unknown = || Error::invalid(format!("the method `{:.100}` has no dry run", request.method), "");
     let change = changes::find(&request.method).ok_or_else(unknown)?;
     Ok(change(context.with_dry_run(true), request.request).await?.1)
+}
+
+/// Without enough consent, this responds with the plan. A dry run completes it, and fails if the change would fail.
+async fn run_change(context: Context, request: types::RunChangeRequest) -> Result<Bytes, Error> {
+    let types::RunChangeRequest { method, request, accepted } = request;
+    let unknown = || Error::invalid(format!("the method `{method:.100}` makes no change"), "");
+    let change = changes::find(&method).ok_or_else(unknown)?;
+    if context.viewer().is_operator() {
+        // The listener has checked only the role of this method.
+        context.authorize(Operation::from_method(&method).ok_or_else(unknown)?)?;
+    }
+    let consent = Arc::new(Consent::to(accepted));
+    let context = context.with_consent(Arc::clone(&consent));
+    let result = call(context.clone(), &method, request.clone()).await;
+    if result.is_ok() || consent.is_sufficient() {
+        return result;
+    }
+    let risks = consent.planned();
+    let (_, report) = change(context.with_intent(CLI_INTENT).with_dry_run(true), request).await?;
+    let plan = types::Change { needs_consent: true, risks, ..report.change.unwrap_or_default() };
+    Ok(types::ChangeReport { change: Some(plan) }.encode_to_vec().into())
 }
 
 /// The gRPC code, which determines the CLI's exit code.

@@ -34,7 +34,7 @@ pub use admin::error::{Error, ErrorKind};
 pub use admin::operation::Operation;
 pub use admin::resources;
 pub use admin::resources::paging::{Listing, NoInput, Page};
-pub use admin::runner::{Access, AsOf, Backend, Change, CliCommand, Context, Detail, Precondition, Secret};
+pub use admin::runner::{Access, AsOf, Backend, Change, CliCommand, Consent, Context, Detail, Precondition, Secret};
 pub use admin::types::values::Resource;
 pub use browser::{session_cookie, set_session_cookie};
 pub use dispatch::serve;

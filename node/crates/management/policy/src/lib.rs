@@ -15,6 +15,7 @@
 //! webhooks      the defaults of a webhook, which the same front ends share
 //! rate_limits   the messages for rate limits
 //! gates         the settings of signers and gates
+//! risk          the effects of a change that need consent
 //! scanning      the settings of the advisory database
 //! ```
 
@@ -22,6 +23,7 @@ pub mod gates;
 pub mod omitted;
 mod plan;
 pub mod rate_limits;
+pub mod risk;
 mod rules;
 pub mod scanning;
 mod settings;
@@ -31,8 +33,11 @@ mod warnings;
 pub mod webhooks;
 
 pub use plan::plan;
+pub use risk::RiskKind;
 pub use rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, parse_count, parse_period, parse_trash};
 pub use settings::{EVERYWHERE, PolicySettings, REGION_PATTERN, Setting};
 pub use team::TeamSettings;
 pub use tree::{EffectivePolicy, Policies, ancestors, is_within};
-pub use warnings::{describe_prefix, describe_shorter_trash, lost_protections, overrides, weaker_policies};
+pub use warnings::{
+    describe_prefix, describe_shorter_trash, dropped_globs, lost_protections, overrides, weaker_policies,
+};

@@ -129,7 +129,11 @@ fn is_less_durable(policy: &EffectivePolicy, other: &EffectivePolicy, regions: u
 
 /// Globs of tags that `old` protects and `new` may not. Errs towards naming a glob.
 fn unprotected_globs<'a>(old: &'a EffectivePolicy, new: &'a EffectivePolicy) -> Vec<&'a str> {
-    let [old, new] = [&old.immutable_tags, &new.immutable_tags];
+    dropped_globs(&old.immutable_tags, &new.immutable_tags)
+}
+
+/// Globs of tags that the list `old` selects and `new` may not. Errs towards naming a glob.
+pub fn dropped_globs<'a>(old: &'a [String], new: &'a [String]) -> Vec<&'a str> {
     let is_covered = |glob: &str, list: &[String]| {
         let mut same_kind = list.iter().filter(|wider| wider.starts_with('!') == glob.starts_with('!'));
         same_kind.any(|wider| wider == glob || wider.strip_suffix('*').is_some_and(|stem| glob.starts_with(stem)))

@@ -7,11 +7,15 @@
 //! | `_step` | `apply` to make the change, `edit` to return to the form. Anything else shows the preview |
 //! | `_values` | What was entered in the form, URL-encoded |
 //! | `_version` | The resource that the user saw, and its version |
+//! | `_consent` | The keys of the risks that the user saw, in hexadecimal |
 //! | `_confirm` | The name that the user typed to confirm a destructive change |
 
 mod steps;
 
-use api::{ErrorKind, Precondition, Resource};
+use std::sync::Arc;
+
+use admin::runner::Risk;
+use api::{Consent, ErrorKind, Precondition, Resource};
 use maud::{Html, ToHtml};
 
 use crate::route::Handler;
@@ -170,6 +174,8 @@ struct Flow {
     /// The current value for `_version`. Only a successful dry run proves that the viewer may know it.
     version: String,
     precondition: Precondition,
+    /// The risks of the preview.
+    risks: Vec<Risk>,
 }
 
 impl Flow {
@@ -188,10 +194,10 @@ impl Flow {
             version = format!("{}:{}", &name[..16], etag.as_deref().unwrap_or_default());
             precondition = etag.map_or_else(Precondition::absent, Precondition::matching);
         }
-        Ok(Flow { request, form, entered, version, precondition })
+        Ok(Flow { request, form, entered, version, precondition, risks: Vec::new() })
     }
 
-    async fn advance(self, posted: Option<Params>, run: Run<'_>) -> Result<Page, api::Error> {
+    async fn advance(mut self, posted: Option<Params>, run: Run<'_>) -> Result<Page, api::Error> {
         if posted.is_none() && self.form.has_inputs() {
             return Ok(steps::blank_form(&self));
         }
@@ -200,16 +206,23 @@ impl Flow {
         if step == "edit" {
             return Ok(steps::filled_form(&self, seen_version, None));
         }
+        let seen_risks = posted.get("_consent").split('.').filter_map(|key| u64::from_str_radix(key, 16).ok());
+        let consent = Arc::new(Consent::to(seen_risks));
+        self.request.api = self.request.api.clone().with_consent(Arc::clone(&consent));
         let preview = match run(self.request.clone()).await {
             Ok(preview) => preview,
             Err(error) if error.kind == ErrorKind::Unauthenticated => return Err(error),
             Err(error) => return Ok(steps::filled_form(&self, seen_version, Some(&error))),
         };
+        self.risks = consent.planned();
         if has_changed(seen_version, &self.version) {
             return Ok(steps::preview(&self, &preview, Some(&changed_meanwhile())));
         }
         if step != "apply" || seen_version != self.version {
             return Ok(steps::preview(&self, &preview, None));
+        }
+        if !consent.is_sufficient() {
+            return Ok(steps::preview(&self, &preview, Some(&grown_meanwhile())));
         }
         if let Some(name) = self.form.name_to_type.as_ref().filter(|name| *name != posted.get("_confirm")) {
             let error = api::Error::invalid(
@@ -229,6 +242,11 @@ impl Flow {
 /// True for two versions of the same resource. Entering another name selects another resource.
 fn has_changed(seen: &str, current: &str) -> bool {
     seen != current && seen.split(':').next() == current.split(':').next()
+}
+
+fn grown_meanwhile() -> api::Error {
+    let hint = "nothing was applied. The dry run below shows all of it: check it before you confirm";
+    api::Error::new(ErrorKind::PreconditionFailed, "this change now affects more than you were shown", hint)
 }
 
 fn changed_meanwhile() -> api::Error {

@@ -14,9 +14,10 @@ use state::rows::{Actions, Principal, TagFilter};
 use state::view::View;
 
 use crate::parse::parse_repository;
+use crate::runner::RiskKind;
 use crate::types::{
     Actions as ApiActions, Grant as ApiGrant, PreviousSecret, Principal as ApiPrincipal, RequireLoginRequest,
-    RequireLoginResponse, ShowAccessRequest, ShowAccessResponse, WarningCode,
+    RequireLoginResponse, ShowAccessRequest, ShowAccessResponse,
 };
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
@@ -38,7 +39,7 @@ impl Mutation<RequireLoginResponse> for RequireLoginRequest {
             .unchanged_if(access.is_login_required == self.required, "the login");
         if access.is_login_required && !self.required {
             let warning = warnings::exposure(&context.services().metadata, "", ALL_CLIENTS).await?;
-            plan = plan.warn(WarningCode::Exposure, [warning]);
+            plan = plan.risk(RiskKind::OpensAccess, [warning]);
         }
         let counts = RequireLoginResponse {
             principals: access.account_count() as u64,

@@ -16,6 +16,7 @@ use state::view::{self, View};
 
 pub use self::report::{REQUEST_BYTES_MAX, may_report};
 use crate::paging::{page_after, page_limit, unknown_cursor};
+use crate::runner::RiskKind;
 use crate::types::{
     DeployedImage, Deployment, ListDeploymentsRequest, ListDeploymentsResponse, ListReportersRequest,
     ListReportersResponse, Problem, RemoveReporterRequest, RemoveReporterResponse, Reporter, WarningCode,
@@ -151,10 +152,13 @@ fn plan_removal(context: &Context, reporter: String) -> Result<Plan<RemoveReport
     }
     let listed = context.view().reported(&reporter, None, usize::MAX)?;
     let warning = format!("the reporter stops protecting {} immediately", count(listed.len() as u64, "image"));
+    // A long list takes several requests, and consent to the first covers the others.
+    let risk = (!listed.is_empty()).then(|| RiskKind::EndsProtection.of_each(&warning, [&reporter]));
     let last = DeploymentReport { reporter: reporter.clone(), is_removal: true, ..DeploymentReport::default() };
     let removed = Vec::from_iter(listed.into_iter().map(|(image, _)| image));
     let command = CliCommand::new("deployed remove").arg(&reporter);
     let mut plan = Plan::new(Action::Remove, format!("the reporter {reporter}"), command);
+    plan.change.risks.extend(risk);
     plan.commands = report::split(DeploymentReport { removed, ..last.clone() });
     // This one is audited.
     plan.commands.push(Command::ReportDeployments(Box::new(last)));

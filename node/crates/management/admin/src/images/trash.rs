@@ -3,6 +3,7 @@
 mod gated;
 mod listing;
 mod request;
+mod risk;
 mod wording;
 
 use std::time::Duration;
@@ -80,7 +81,7 @@ impl Mutation<TrashOperation> for TrashRequest {
         };
         let command = self.command().flag_if(self.is_forced, "--force");
         let plan = Plan::with_sentence(String::new(), command).deleting(&preview::of_trash(context, changes).await?);
-        Ok(plan.returning(TrashOperation::default()))
+        Ok(self.with_risk(context, plan).await?.returning(TrashOperation::default()))
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
@@ -97,6 +98,24 @@ impl Mutation<TrashOperation> for TrashRequest {
         change.changed = done.manifests + done.tags > 0 || done.skipped_tags == 0 || done.state != "done";
         change.result = done;
         Ok(change.result.revision)
+    }
+}
+
+impl TrashRequest {
+    /// Only a trial shows what a deletion takes with it. A request that is its own consent saves that work.
+    async fn with_risk(&self, context: &Context, mut plan: Plan) -> Result<Plan, Error> {
+        let deletes_images = matches!(self.scope, Scope::Repository | Scope::Image(_) | Scope::Purge(_));
+        if !deletes_images || (context.consent.is_none() && !context.is_dry_run()) {
+            return Ok(plan);
+        }
+        let (target, change) = self.target()?;
+        let target = Target { visibility: context.visibility().clone(), ..target };
+        let origin = Origin { is_dry_run: true, is_forced: self.is_forced, ..context.viewer().origin("") };
+        let planned = Box::pin(commit(context.services(), origin, &target, confine(context, change)?)).await;
+        let planned = planned.map_err(|error| context.explain_denial(&target.repository, Actions::DELETE, error))?;
+        plan.change.risks.push(risk::of(&planned));
+        // A tag that moves before the commit names another image.
+        Ok(if context.consent.is_some() { plan.pinned() } else { plan })
     }
 }
 

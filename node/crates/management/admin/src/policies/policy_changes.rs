@@ -44,7 +44,7 @@ impl Mutation for SetPolicyRequest {
         }
         let request = self.clone();
         let plan = context.blocking(move |context| describe(context.view(), &request)).await?;
-        if context.intent.skip_preview {
+        if context.intent.skip_preview && context.consent.is_none() {
             return Ok(plan);
         }
         let change = PreviewChangeRequest { policies: vec![self.clone()], ..Default::default() };
@@ -136,7 +136,7 @@ impl Mutation for PutTeamPolicy {
         team::check(context, namespace, settings)?;
         context.count_change()?;
         let plan = plan.proposing(team::to_command(namespace, settings.clone()));
-        if context.intent.skip_preview && !context.is_dry_run() {
+        if context.intent.skip_preview && context.consent.is_none() && !context.is_dry_run() {
             return Ok(plan);
         }
         let preview = preview::team_policies(context, [(namespace.clone(), settings.clone())].into()).await?;

@@ -7,6 +7,7 @@ use events::SiteLag;
 use itertools::Itertools as _;
 use state::command::{Command, EventsChange};
 
+use crate::runner::RiskKind;
 use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, RemoveSiteResponse, SiteStatus};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
@@ -59,11 +60,17 @@ impl Mutation<RemoveSiteResponse> for RemoveSiteRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan<RemoveSiteResponse>, Error> {
-        let site = find(&context.services().events.sites().list().await?, self)?;
+        let sites = context.services().events.sites().list().await?;
+        let site = find(&sites, self)?;
+        let now_ms = runtime::clock::wall_ms();
+        let is_silent = sites.iter().any(|lag| lag.site == site && SiteLag::is_silent(&lag.contact, now_ms));
+        let delays_retention =
+            is_silent && context.services().registry.is_tracking_pulls() && context.view().site_use(&site)?.is_some();
+        let lost = delays_retention.then(|| format!("retention stops keeping the images that {site} may still use"));
         let account = site.account().to_owned();
         let command = CliCommand::new("site remove").arg(&self.name).option("--account", &account);
         let plan = Plan::new(Action::Remove, format!("the site {} of {account}", self.name), command);
-        let plan = plan.proposing(Command::Events(EventsChange::RemoveSite(site)));
+        let plan = plan.risk(RiskKind::EndsProtection, lost).proposing(Command::Events(EventsChange::RemoveSite(site)));
         Ok(plan.returning(RemoveSiteResponse { revision: 0, account }))
     }
 }

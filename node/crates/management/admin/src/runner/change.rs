@@ -4,7 +4,7 @@ use derive_more::Display;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
-use crate::types::{Unapplied, WarningCode};
+use crate::types::{Risk, Unapplied, WarningCode};
 
 /// What a request did or, in a dry run, would do.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
@@ -28,6 +28,8 @@ pub struct Change<T = ()> {
     pub warnings: Vec<Warning>,
     /// Up to 3,000 images that retention and size limits delete because of the change, or that go with a cache.
     pub deletions: Vec<String>,
+    /// The effects for which `cluster-cli` and the console would ask. A request to the API is its own consent.
+    pub risks: Vec<Risk>,
     /// The equivalent command, quoted for a POSIX shell. It contains no secrets. Empty without a role.
     pub command: String,
     /// The revision of the change. Null if nothing was written.
@@ -140,7 +142,18 @@ pub struct Warning {
 impl<T> Change<T> {
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Change<U> {
         let Change {
-            dry_run, changed, created, summary, details, warnings, deletions, command, revision, etag, ..
+            dry_run,
+            changed,
+            created,
+            summary,
+            details,
+            warnings,
+            deletions,
+            risks,
+            command,
+            revision,
+            etag,
+            ..
         } = self;
         let result = convert(self.result);
         Change {
@@ -151,6 +164,7 @@ impl<T> Change<T> {
             details,
             warnings,
             deletions,
+            risks,
             command,
             revision,
             etag,
@@ -172,6 +186,7 @@ impl<T> Change<T> {
         }
         self.details.extend(next.details);
         self.warnings.extend(next.warnings);
+        self.risks.extend(next.risks);
         Change {
             changed: true,
             revision: next.revision,
@@ -196,6 +211,9 @@ impl<T> Change<T> {
             warnings: self.warnings.iter().map(warning).collect(),
             deletions: self.deletions.clone(),
             unapplied: self.unapplied.clone(),
+            risks: self.risks.clone(),
+            classified: true,
+            needs_consent: false,
             replaced: self.details.iter().filter(is_replaced).map(Detail::to_string).collect(),
         }
     }

@@ -13,6 +13,7 @@ use state::rows::{Actions, Policy};
 use state::{Resource, View};
 use tokio_util::sync::CancellationToken;
 
+use super::consent::Consent;
 use super::precondition::Precondition;
 use crate::error::LOGIN_HINT;
 use crate::syntax::REPOSITORY;
@@ -55,6 +56,7 @@ pub struct Context {
     pub(crate) address: String,
     pub precondition: Precondition,
     pub(crate) intent: Intent,
+    pub(crate) consent: Option<Arc<Consent>>,
     /// Shared by all contexts of one request.
     unapplied: Arc<Mutex<Option<Unapplied>>>,
 }
@@ -64,7 +66,8 @@ pub struct Context {
 pub(crate) struct Intent {
     /// Commit even if nothing changes, because the client expects a revision.
     pub(crate) always_commit: bool,
-    /// Leave out the effects of a policy, because the client previews them with a request of its own.
+    /// Leave out the effects of a policy, because the client previews them with a request of its own. A [`Consent`]
+    /// needs them all the same.
     pub(crate) skip_preview: bool,
     /// The client has already warned about a doubtful password, when it read it.
     pub(crate) skip_password_warning: bool,
@@ -97,6 +100,7 @@ impl Context {
             address: address.to_owned(),
             precondition: Precondition::default(),
             intent: Intent::default(),
+            consent: None,
             unapplied: Arc::default(),
         })
     }
@@ -105,7 +109,7 @@ impl Context {
     pub fn refreshed(&self) -> Result<Context, Error> {
         let context = Context::new(&self.backend, self.viewer.clone(), &self.address)?;
         let context = Context { host: self.host.clone(), intent: self.intent, ..context };
-        let context = Context { unapplied: Arc::clone(&self.unapplied), ..context };
+        let context = Context { consent: self.consent.clone(), unapplied: Arc::clone(&self.unapplied), ..context };
         Ok(context.with_dry_run(self.is_dry_run).with_precondition(self.precondition.clone()))
     }
 
@@ -126,6 +130,11 @@ impl Context {
 
     pub(crate) fn with_intent(self, intent: Intent) -> Context {
         Context { intent, ..self }
+    }
+
+    /// Changes then fail if they have a risk that `consent` does not accept.
+    pub fn with_consent(self, consent: Arc<Consent>) -> Context {
+        Context { consent: Some(consent), ..self }
     }
 
     pub fn with_precondition(self, precondition: Precondition) -> Context {

@@ -1,5 +1,6 @@
 //! A change before it is made: its description, and the commands that make it.
 
+use policy::RiskKind;
 use state::Command;
 
 use super::change::{Action, Change, Detail, Summary};
@@ -61,9 +62,28 @@ impl Plan {
         self
     }
 
-    /// Adds the images that the change deletes, and the warnings of their preview.
+    /// Declares effects that need consent, and warns of them. Each text must say all that is at risk, because consent
+    /// covers any later plan with the same text.
+    pub(crate) fn risk(mut self, kind: RiskKind, texts: impl IntoIterator<Item: Into<String>>) -> Plan {
+        let code = match kind {
+            RiskKind::OpensAccess | RiskKind::WidensUpstream => WarningCode::Exposure,
+            RiskKind::LocksOut => WarningCode::Availability,
+            _ => WarningCode::DataLoss,
+        };
+        for text in texts {
+            let text: String = text.into();
+            if self.change.warnings.iter().all(|warning| warning.text != text) {
+                self.change.warn(code, [&text]);
+            }
+            self.change.risks.push(kind.of(text));
+        }
+        self
+    }
+
+    /// Adds the images that the change deletes, and the warnings and risks of their preview.
     pub(crate) fn deleting(mut self, preview: &PreviewChangeResponse) -> Plan {
         self.change.deletions.extend(preview.deletions.iter().map(PlannedDeletion::image));
+        self.change.risks.extend_from_slice(&preview.risks);
         self.warn(WarningCode::DataLoss, &preview.warnings)
     }
 

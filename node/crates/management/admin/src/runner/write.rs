@@ -154,6 +154,9 @@ impl Write {
     pub(crate) async fn run<T: Send>(&mut self, input: &dyn Mutation<T>) -> Result<Change<T>, Error> {
         input.authorize(self)?;
         let mut plan = input.plan(self).await.map_err(|error| self.refused(error))?;
+        if let Some(consent) = &self.consent {
+            consent.check(&plan.change.risks, self.is_dry_run())?;
+        }
         self.is_pinned |= plan.is_pinned;
         plan.change.dry_run = self.is_dry_run();
         plan.change.etag = self.observed_etag();
@@ -174,6 +177,10 @@ impl Write {
         }
         if !self.viewer().may_be_operator() {
             plan.change.command.clear();
+        }
+        let Change { command, risks, .. } = &mut plan.change;
+        if !risks.is_empty() && !command.is_empty() && !command.split(' ').any(|word| word == "--yes") {
+            command.push_str(" --yes");
         }
         Ok(plan.change)
     }

@@ -15,6 +15,7 @@ use super::signers::author;
 use crate::paging::page_after;
 use crate::policies::preview::collect_pulls;
 use crate::revocation::{CONFIRMATION_WAIT, Recipients};
+use crate::runner::RiskKind;
 use crate::types::{Block, ListBlocksRequest, ListBlocksResponse, SetBlockRequest, SetBlockResponse, WarningCode};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Write};
 
@@ -100,6 +101,7 @@ fn plan(
             .warn(WarningCode::NoEffect, (response.stored_count == 0).then_some(unknown))
     } else if own.is_some() {
         Plan::new(Action::Remove, subject, CliCommand::new("block remove").arg(digest.to_string()))
+            .risk(RiskKind::EndsProtection, [format!("this block no longer stops pulls and pushes of {digest}")])
             .warn(WarningCode::NoEffect, other)
     } else {
         let hint = other.map_or("see `cluster-cli block list`".to_owned(), |other| other.replace("also ", ""));

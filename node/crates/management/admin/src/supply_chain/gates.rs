@@ -4,6 +4,7 @@
 //! check       explains the verdict on one image
 //! overrides   lets one digest pass for a limited time
 //! settings    sets, lists and removes gates
+//! weakening   what a change of a gate lets through
 //! preview     the recently used images that a gate would refuse
 //! ```
 
@@ -11,3 +12,4 @@ pub mod check;
 pub mod overrides;
 mod preview;
 pub mod settings;
+mod weakening;

@@ -11,7 +11,7 @@ use state::rows::{self, Gate, GateRow, LastChange};
 use state::{Resource, View};
 
 use crate::paging::page_after;
-use crate::runner::{WarningCode, non_empty};
+use crate::runner::{RiskKind, WarningCode, non_empty};
 use crate::types::{ListSignersRequest, ListSignersResponse, SetSignerRequest, SetSignerResponse, Signer, SignerTrust};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
 
@@ -141,7 +141,9 @@ impl Mutation<SetSignerResponse> for SetSignerRequest {
         if remove || is_replaced {
             let name = name.clone();
             let effects = context.blocking(move |context| effects(context.view(), &name, remove)).await?;
-            plan = plan.warn(WarningCode::Gate, effects);
+            // Another key or identity can also let images pass that did not before.
+            let kind = if remove { RiskKind::LocksOut } else { RiskKind::EndsProtection };
+            plan = plan.warn(WarningCode::Gate, &effects).risk(kind, effects);
         }
         let SignerTrust { issuer, identity, .. } = trust.clone().map(to_message).unwrap_or_default();
         let response = SetSignerResponse { fingerprint, issuer, identity, ..Default::default() };

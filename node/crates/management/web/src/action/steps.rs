@@ -1,5 +1,7 @@
 //! The pages of an action.
 
+use admin::runner::risk;
+use itertools::Itertools as _;
 use maud::{Html, html};
 
 use super::{Flow, Outcome};
@@ -55,19 +57,22 @@ fn form(flow: &Flow, fields: &[Field], version: &str) -> Html {
 
 pub(super) fn preview(flow: &Flow, outcome: &Outcome, error: Option<&api::Error>) -> Page {
     let form = &flow.form;
-    let is_destructive = form.name_to_type.is_some();
+    let is_destructive = form.name_to_type.is_some() || !flow.risks.is_empty();
+    let consent = risk::keys(&flow.risks).map(|key| format!("{key:x}")).join(".");
     let tone = if is_destructive { Tone::WARNING } else { Tone::NEUTRAL };
     let body = html! {
         form.action.card method="post" action=(flow.request.url) {
             div.card-head { div { h2 { "Dry run" } p.muted { "This is what happens when you confirm." } } }
             div.card-body {
                 (describe(tone, outcome))
+                @if !flow.risks.is_empty() { p.strong { "This change " (risk::describe(&flow.risks)) "." } }
                 @if let Some(name) = &form.name_to_type {
                     (Field::text("_confirm", &format!("Type `{name}` to confirm")).required())
                 }
             }
             (Field::hidden("_values", params::encode(flow.entered.iter())))
             (Field::hidden("_version", &flow.version))
+            (Field::hidden("_consent", consent))
             div.card-foot {
                 button.button.primary.danger[is_destructive] name="_step" value="apply" { (form.submit_label) }
                 @if form.has_inputs() { button.button name="_step" value="edit" formnovalidate { "Back" } }

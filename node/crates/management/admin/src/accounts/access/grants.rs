@@ -11,7 +11,7 @@ use state::command::{AuthChange, Command};
 use state::rows::{Actions, Grant};
 
 use super::warnings;
-use crate::runner::{Warning, WarningCode};
+use crate::runner::{RiskKind, Warning, WarningCode};
 use crate::syntax::describe_prefix;
 use crate::types::{Actions as ApiActions, SetGrantRequest};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Settings};
@@ -79,6 +79,8 @@ impl Mutation for SetGrantRequest {
                 warnings(metadata, &prefix, &grantee, &grant, appears_unclaimed(context, &grantee)).await?;
             let taken = old.and_then(|old| describe_remaining(context, self, old.actions));
             plan = plan.warn(WarningCode::NoEffect, taken);
+            plan = plan.risk(RiskKind::OpensAccess, new_readers(metadata, &prefix, &grantee, &grant).await?);
+            plan = plan.risk(RiskKind::OpensAccess, new_anonymous_rights(&prefix, &grantee, old, &grant));
         }
         Ok(plan.proposing(Command::Auth(AuthChange::Grant { prefix, grantee, grant: Some(grant) })).rate_limited())
     }
@@ -112,7 +114,34 @@ fn validate(context: &Context, grantee: &str, grant: &Grant) -> Result<(), Error
     Ok(())
 }
 
-/// Show the result only to a caller who may make the change, because it counts the repositories under `prefix`.
+/// Counts the repositories under `prefix` that become readable without a login.
+async fn new_readers(
+    metadata: &consensus::Handle,
+    prefix: &str,
+    grantee: &str,
+    grant: &Grant,
+) -> Result<Option<String>, Error> {
+    let may_pull = is_anonymous_grantee(grantee) && grant.actions.with_implied().pull;
+    if !may_pull || metadata.access()?.is_readable_by(grantee, prefix) {
+        return Ok(None);
+    }
+    warnings::exposure(metadata, prefix, grantee).await.map(Some)
+}
+
+/// Says what else than `pull` a grant newly allows without a login.
+fn new_anonymous_rights(prefix: &str, grantee: &str, old: Option<&Grant>, new: &Grant) -> Option<String> {
+    let actions = new.actions.with_implied();
+    let is_within = |old: &Grant| {
+        let has_no_new_tags =
+            old.tags.is_empty() || (!new.tags.is_empty() && policy::dropped_globs(&new.tags, &old.tags).is_empty());
+        old.actions.with_implied().includes(actions) && has_no_new_tags
+    };
+    let rights = actions.names().filter(|name| *name != "pull").join(", ");
+    let is_new = is_anonymous_grantee(grantee) && !rights.is_empty() && !old.is_some_and(is_within);
+    is_new.then(|| format!("clients without a login get {rights} on {}", policy::describe_prefix(prefix)))
+}
+
+/// Show the result only to a caller who may make the change, because it includes [`new_readers`].
 #[boxed]
 pub async fn warnings(
     metadata: &consensus::Handle,
@@ -122,10 +151,7 @@ pub async fn warnings(
     is_unclaimed: bool,
 ) -> Result<Vec<Warning>, Error> {
     let access = &*metadata.access()?;
-    let mut plan = Plan::default();
-    if is_anonymous_grantee(grantee) && grant.actions.pull && !access.is_readable_by(grantee, prefix) {
-        plan = plan.warn(WarningCode::Exposure, [warnings::exposure(metadata, prefix, grantee).await?]);
-    }
+    let mut plan = Plan::default().warn(WarningCode::Exposure, new_readers(metadata, prefix, grantee, grant).await?);
     if grantee.starts_with(NETWORK_PREFIX) && !grant.actions.is_empty() {
         let public = access.readable_prefixes(None).into_iter().find(|public| covers(public, prefix));
         let warning =

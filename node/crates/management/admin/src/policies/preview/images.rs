@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use domain::{RepositoryName, Tag};
 use health::units::count;
 use itertools::Itertools as _;
+use policy::RiskKind;
 use proto::admin::PlannedDeletion;
 use state::rows::TagRow;
 use state::view::forecast::{DeletionCause, DeletionOutcome, ForecastItem};
@@ -140,8 +141,8 @@ pub(super) fn add_purged(findings: &mut Findings, view: &View, prefix: &str) -> 
         last = Some(repository);
     }
     if manifests > 0 {
-        findings.warnings.push(format!("removing the cache would permanently delete {}", count(manifests, "manifest")));
-        findings.ends_protection = true;
+        let text = format!("removing the cache would permanently delete {}", count(manifests, "manifest"));
+        findings.add_risks(RiskKind::DeletesImages, [text]);
     }
     Ok(())
 }

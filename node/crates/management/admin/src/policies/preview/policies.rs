@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use policy::{Policies, PolicySettings, Setting};
+use policy::{Policies, PolicySettings, RiskKind, Setting};
 use state::View;
 use state::command::{Command, SetPolicy};
 use state::outcome::{InvalidCommand, Refusal};
@@ -40,9 +40,11 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
         (Err(refusal), [Command::SetPolicy(only)]) => return Ok(Err((refusal, Box::new(only.clone())))),
         (Err(refusal), _) => return Ok(Err((refusal, Box::default()))),
     };
-    findings.warnings = policy::lost_protections(&old, &new, storage_regions(view)?);
-    findings.warnings.extend(team::ended_trash(view, &after, &prefixes)?);
-    findings.ends_protection = !findings.warnings.is_empty();
+    findings.add_risks(RiskKind::EndsProtection, policy::lost_protections(&old, &new, storage_regions(view)?));
+    findings.add_risks(RiskKind::EndsProtection, team::ended_trash(view, &after, &prefixes)?);
+    for prefix in BTreeSet::from_iter(&prefixes) {
+        findings.add_risks(RiskKind::EndsProtection, team::ended_hold(view, &after, prefix)?);
+    }
     findings.warnings.extend(policy::overrides(&old, &new));
     findings.warnings.extend(team::above_new_ceilings(view, &after, &prefixes)?);
     for request in requests {

@@ -43,12 +43,12 @@ fn add_exhausted_quotas(findings: &mut Findings, mut after: View, cache: &str) -
     for prefix in policy::ancestors(cache).skip(1) {
         while let Some((_, quota)) = after.quotas()?.into_iter().find(|(name, _)| name == prefix) {
             if quota_resources(&quota).into_iter().any(|(_, limit, used)| limit.is_some_and(|limit| used >= limit)) {
-                findings.warnings.push(format!(
+                let text = format!(
                     "with the kept images, the quota of {} would be used up and refuse pushes; raise it, or remove the \
                      images too",
                     policy::describe_prefix(prefix)
-                ));
-                findings.ends_protection = true;
+                );
+                findings.add_risks(policy::RiskKind::LocksOut, [text]);
                 break;
             }
             if quota.cursor.is_none() || !findings.may_continue(true) {

@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use domain::RepositoryName;
-use proto::admin::{PlannedDeletion, PrefixEffect, TeamPolicy};
+use policy::RiskKind;
+use proto::admin::{PlannedDeletion, PrefixEffect, Risk, TeamPolicy};
 use runtime::clock::{self, Instant};
 use state::view::{Error, View};
 
@@ -17,7 +18,10 @@ const DURATION_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Findings {
     pub(super) revision: u64,
     pub(super) warnings: Vec<String>,
-    pub(super) ends_protection: bool,
+    /// Beside those that follow from `deletions` and `unprotected`.
+    pub(super) risks: Vec<Risk>,
+    /// The change is to images, and leaves the rules as they are. What they delete later then needs no new consent.
+    pub(super) keeps_rules: bool,
     /// False if the change cannot affect what rules delete.
     pub(super) has_forecast: bool,
     pub(super) deletions: Vec<PlannedDeletion>,
@@ -43,6 +47,14 @@ impl Findings {
     pub(super) fn new(view: &View) -> Findings {
         let deadline = Some(clock::now() + DURATION_MAX);
         Findings { revision: view.revision().0, is_complete: true, deadline, ..Findings::default() }
+    }
+
+    /// Adds warnings that need consent.
+    pub(super) fn add_risks(&mut self, kind: RiskKind, texts: impl IntoIterator<Item = String>) {
+        for text in texts {
+            self.risks.push(kind.of(&text));
+            self.warnings.push(text);
+        }
     }
 
     pub(super) fn retain_repositories(&mut self, is_shown: impl Fn(&str) -> bool) {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use policy::{PolicySettings, Setting, TeamSettings, is_within};
+use policy::{Policies, PolicySettings, RiskKind, Setting, TeamSettings, is_within};
 use state::View;
+use state::rows::PolicyLayer;
 
 use super::scan::{Findings, outermost};
 use super::{images, ineffective};
@@ -28,9 +29,11 @@ pub(super) fn preview(
         findings.effective.push(effective_to_api(&after, namespace)?);
         let new_trash_ms = after.deletion_rules(namespace)?.trash_ms;
         if new_trash_ms < view.deletion_rules(namespace)?.trash_ms {
-            findings.warnings.push(format!("`{namespace}`: {}", policy::describe_shorter_trash(new_trash_ms)));
-            findings.ends_protection = true;
+            let text = format!("`{namespace}`: {}", policy::describe_shorter_trash(new_trash_ms));
+            findings.add_risks(RiskKind::EndsProtection, [text]);
         }
+        findings.add_risks(RiskKind::EndsProtection, lost_protections(view, &after, namespace)?);
+        findings.add_risks(RiskKind::EndsProtection, ended_hold(view, &after, namespace)?);
     }
     for namespace in outermost(&changes.keys().map(String::as_str).collect()) {
         images::add_unprotected(&mut findings, view, &after, namespace)?;
@@ -40,6 +43,24 @@ pub(super) fn preview(
     // Security control: team-preview-confined
     findings.retain_repositories(|repository| visibility.covers(repository));
     Ok(findings)
+}
+
+/// Compares the immutable tags and the scanning that are in effect, from all policies and gates together.
+fn lost_protections(before: &View, after: &View, namespace: &str) -> Result<Vec<String>, Error> {
+    let in_effect = |view: &View| -> Result<Policies, Error> {
+        let TeamSettings { immutable_tags, scan, .. } = team::effective(view, namespace)?;
+        let settings =
+            PolicySettings { immutable_tags: Some(immutable_tags), scan: Some(scan), ..PolicySettings::default() };
+        Ok(Policies { own: [(namespace.to_owned(), settings)].into(), ..Policies::default() })
+    };
+    Ok(policy::lost_protections(&in_effect(before)?, &in_effect(after)?, 0))
+}
+
+/// A hold protects the images even while no rule would delete one.
+pub(super) fn ended_hold(before: &View, after: &View, prefix: &str) -> Result<Option<String>, Error> {
+    let is_held = |view: &View| view.policy_layers(prefix).map(|layers| layers.iter().any(PolicyLayer::is_hold));
+    let has_ended = is_held(before)? && !is_held(after)?;
+    Ok(has_ended.then(|| format!("`{prefix}`: the retention hold ends, so rules may delete its images")))
 }
 
 /// Names the settings that a team drops, and that another policy or a gate keeps in effect.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use health::units::{bytes, count, name_some, thousands};
 use itertools::Itertools as _;
-use proto::admin::{PlannedDeletion, PreviewChangeResponse};
+use policy::RiskKind;
+use proto::admin::{PlannedDeletion, PreviewChangeResponse, Risk};
 use runtime::clock;
 
 use super::scan::Findings;
@@ -24,17 +25,21 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let summary = if findings.is_complete && findings.deletions.is_empty() { Vec::new() } else { summary };
     let details = [summary, deployed_lines(&findings), deletion_lines(&findings), replica_lines(&findings)].concat();
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
-    let Findings { mut warnings, deletions, unprotected, is_complete, .. } = findings;
+    let Findings { mut warnings, mut risks, deletions, unprotected, is_complete, .. } = findings;
     if !unprotected.is_empty() {
         let tags = count(unprotected.len() as u64, "tag");
-        warnings.push(format!("{tags} would no longer be immutable: {}", list(&unprotected)));
+        let text = format!("{tags} would no longer be immutable: {}", list(&unprotected));
+        risks.push(RiskKind::EndsProtection.of_each(&text, &unprotected));
+        warnings.push(text);
     }
-    warnings.extend(deletion_warnings(&deletions));
+    for (text, group) in deletion_warnings(&deletions) {
+        risks.extend(deletion_risk(&text, &group, findings.keeps_rules));
+        warnings.push(text);
+    }
     warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));
     warnings.extend(findings.unseen.into_iter().map(|(_, warning)| warning).unique());
     warnings.extend((!is_complete).then(|| INCOMPLETE.to_owned()));
-    let loses_images = deletions.iter().any(|deletion| deletion.outcome != "refetched");
-    let destructive = loses_images || findings.ends_protection || !unprotected.is_empty() || !is_complete;
+    risks.extend((!is_complete).then(|| RiskKind::DeletesImages.of(INCOMPLETE)));
     PreviewChangeResponse {
         revision: findings.revision,
         details,
@@ -43,7 +48,9 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         unprotected,
         effects: findings.effects,
         complete: is_complete,
-        destructive,
+        destructive: !risks.is_empty(),
+        risks,
+        classified: true,
         totals,
         freed_bytes,
         freed_later_bytes,
@@ -55,15 +62,27 @@ fn list(names: &[String]) -> String {
     name_some(names, NAMES_PER_WARNING_MAX)
 }
 
-/// One sentence for each combination of time, cause and outcome.
-fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<String> {
-    let mut groups = BTreeMap::<_, Vec<String>>::new();
+/// Consent to a due deletion covers that image. Consent to a later one covers its repository, because the rule will
+/// also apply to what is pushed there next.
+fn deletion_risk(text: &str, group: &[&PlannedDeletion], keeps_rules: bool) -> Option<Risk> {
+    let item = |deletion: &&PlannedDeletion| match deletion {
+        PlannedDeletion { outcome, .. } if outcome == "refetched" => None,
+        PlannedDeletion { due: true, digest, outcome, .. } => Some(format!("{} {digest} {outcome}", deletion.image())),
+        PlannedDeletion { repository, outcome, .. } => (!keeps_rules).then(|| format!("{repository} {outcome}")),
+    };
+    Some(RiskKind::DeletesImages.of_each(text, group.iter().filter_map(item))).filter(|risk| !risk.keys.is_empty())
+}
+
+/// One sentence for each combination of time, cause and outcome, with its deletions.
+fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<(String, Vec<&PlannedDeletion>)> {
+    let mut groups = BTreeMap::<_, Vec<&PlannedDeletion>>::new();
     for deletion in deletions {
         let key = (!deletion.due, deletion.tag.is_empty(), deletion.cause.as_str(), deletion.outcome.as_str());
-        groups.entry(key).or_default().push(deletion.image());
+        groups.entry(key).or_default().push(deletion);
     }
     let mut warnings = Vec::new();
-    for ((is_later, is_manifest, cause, outcome), names) in groups {
+    for ((is_later, is_manifest, cause, outcome), group) in groups {
+        let names = Vec::from_iter(group.iter().map(|deletion| deletion.image()));
         let what = count(names.len() as u64, if is_manifest { "manifest" } else { "tag" });
         let actor = match cause {
             "size" => "the size limit",
@@ -77,7 +96,7 @@ fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<String> {
             _ => format!("permanently delete {what}"),
         };
         let when = if is_later { " later, if nothing is pushed or pulled" } else { "" };
-        warnings.push(format!("{actor} would {action}{when}: {}", list(&names)));
+        warnings.push((format!("{actor} would {action}{when}: {}", list(&names)), group));
     }
     warnings
 }

@@ -6,7 +6,7 @@ use remotes::OperationError;
 use state::rows::RemoteKind;
 
 use super::{allowlist, stored};
-use crate::runner::{WarningCode, non_empty};
+use crate::runner::{RiskKind, WarningCode, non_empty};
 use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection};
 use crate::{CliCommand, Context, Detail, Error, ErrorKind, Plan, Services, Settings};
 
@@ -71,11 +71,11 @@ pub(super) fn put(
         .warn(WarningCode::Remote, doubt.map(|problem| format!("the password for the other registry {problem}")))
 }
 
-/// A failed preview is only a warning, because the change itself explains an invalid request best.
+/// A failed preview is no error, because the change itself explains an invalid request best.
 pub(super) async fn with_preview(plan: Plan, context: &Context, change: PreviewChangeRequest) -> Plan {
     match crate::policies::preview::local(context.services(), change).await {
         Ok(preview) => plan.deleting(&preview),
-        Err(error) => plan.warn(WarningCode::DataLoss, [format!("cannot preview what this deletes: {error}")]),
+        Err(error) => plan.risk(RiskKind::DeletesImages, [format!("cannot preview what this deletes: {error}")]),
     }
 }
 

@@ -8,7 +8,7 @@ use state::rows::RemoteKind::Import;
 
 use super::allowlist;
 use super::changes::{add_next_pass, check_address, explain, put, report, unknown, url, with_preview};
-use crate::runner::non_empty;
+use crate::runner::{RiskKind, non_empty};
 use crate::types::change_import_request::Change;
 use crate::types::{
     ChangeImportRequest, CutoverImport, ImportSettings, ImportStatus, PlanImportResponse, PreviewChangeRequest,
@@ -52,6 +52,26 @@ fn options(settings: &ImportSettings) -> Settings {
         .with("concurrency", Some(settings.concurrency).filter(|count| ![0, CONCURRENCY_DEFAULT].contains(count)))
 }
 
+/// What new settings let an import do to the tags that are already stored.
+fn describe_losses(
+    context: &Context,
+    old: Option<&ImportSettings>,
+    new: &ImportSettings,
+) -> Result<Vec<&'static str>, Error> {
+    let mut losses = Vec::new();
+    if new.prune && old.is_some_and(|old| !old.prune) {
+        losses.push("the import deletes the imported tags that its source no longer has, and their images");
+    }
+    // A mapping can lead anywhere.
+    let prefix = if new.map.is_empty() { new.prefix.trim_end_matches('/') } else { "" };
+    let is_new = old.is_none_or(|old| !old.overwrite || old.prefix != new.prefix || old.map != new.map);
+    let is_valid = prefix.is_empty() || domain::RepositoryName::parse(prefix).is_ok();
+    if new.overwrite && is_new && is_valid && context.view().next_repository_under(prefix, None)?.is_some() {
+        losses.push("the import replaces the images of existing tags with those of its source");
+    }
+    Ok(losses)
+}
+
 /// GitLab's API also receives the password, so changing its URL counts as a new address.
 fn authorize_import(context: &Context, request: &StartImportRequest) -> Result<(), Error> {
     let gitlab_api = request.settings.as_ref().map_or("", |settings| &settings.gitlab_api);
@@ -92,8 +112,12 @@ impl Mutation for StartImportRequest {
         let before = find(context, &self.name)?.filter(|status| self.replace && status.state != "finished");
         let before = before.and_then(|status| status.settings);
         let command = CliCommand::new("import start").arg(&self.name).options("--from", url(&self.connection));
-        let settings = options(&self.settings.clone().unwrap_or_default());
-        Ok(put(context, (Import, &self.name), command, &self.connection, &settings, before.as_ref().map(options)))
+        let new = self.settings.clone().unwrap_or_default();
+        let losses = describe_losses(context, before.as_ref(), &new)?;
+        let settings = options(&new);
+        let plan =
+            put(context, (Import, &self.name), command, &self.connection, &settings, before.as_ref().map(options));
+        Ok(plan.risk(RiskKind::DeletesImages, losses))
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {

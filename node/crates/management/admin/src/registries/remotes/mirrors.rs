@@ -5,7 +5,7 @@ use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
 use super::changes::{add_next_pass, check_address, put, report, unknown, url};
-use crate::runner::non_empty;
+use crate::runner::{RiskKind, non_empty};
 use crate::syntax::describe_prefix;
 use crate::types::change_mirror_request::Change;
 use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus};
@@ -36,11 +36,15 @@ impl Mutation for AddMirrorRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
         let status = find(context, &self.name)?.filter(|_| self.replace);
-        let before = status.and_then(|status| status.settings).as_ref().map(options);
+        let old = status.and_then(|status| status.settings);
+        let before = old.as_ref().map(options);
         let settings = self.settings.clone().unwrap_or_default();
+        let starts_pruning = settings.deletes && old.is_some_and(|old| !old.deletes);
+        let pruned = starts_pruning.then_some("the mirror deletes at its target what it has sent and is deleted here");
         let command = CliCommand::new("mirror create").prefix(&settings.prefix);
         let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
-        Ok(put(context, (Mirror, &self.name), command, &self.connection, &options(&settings), before))
+        let plan = put(context, (Mirror, &self.name), command, &self.connection, &options(&settings), before);
+        Ok(plan.risk(RiskKind::DeletesImages, pruned))
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {

@@ -20,6 +20,7 @@ use state::rows::{ImportPhase, PolicyLayer};
 use super::overview::{NAMES_MAX, settings};
 use crate::parse::parse_repository;
 use crate::resources::grants::{self, PutGrant};
+use crate::runner::{Risk, RiskKind};
 use crate::syntax::{GRANTEE, GRANTEE_CHARS_MAX, REPOSITORY};
 use crate::types::{CreateNamespaceRequest, RemoveNamespaceRequest, WarningCode};
 use crate::{Action, Change, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Write};
@@ -304,12 +305,20 @@ fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<P
         losses.push(format!("this overrides all protections, including {protections}"));
     }
     let trash_ms = if request.purge { 0 } else { running.or(images.trash_ms).unwrap_or(DEFAULT_TRASH_MS) };
-    losses.extend(images.describe_losses(trash_ms));
+    let mut risks = Vec::from_iter(losses.iter().map(|text| RiskKind::EndsProtection.of(text)));
+    let deleted = images.describe_losses(trash_ms);
+    risks.extend(deleted.iter().map(|text| RiskKind::DeletesImages.of(text)));
+    losses.extend(deleted);
     if trash_ms == 0 {
         images.list_trashed_tags(view)?;
     }
     let kinds = settings.iter().map(|found| &found.kind).join(", ");
-    losses.extend((!kinds.is_empty()).then(|| format!("these cannot be restored: {kinds}")));
+    if !kinds.is_empty() {
+        let text = format!("these cannot be restored: {kinds}");
+        let counts = settings.iter().map(|found| format!("{name} {} {}", found.kind, found.count));
+        risks.push(RiskKind::Irreversible.of_each(&text, counts));
+        losses.push(text);
+    }
     if settings.iter().any(|found| found.kind == "grants") {
         losses.push("delete these grants from your settings files too, or `apply` creates them again".to_owned());
     }
@@ -320,6 +329,7 @@ fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<P
             .warn(WarningCode::DataLoss, losses)
             .warn(WarningCode::Remote, check_dependents(view, name)?);
     plan.change.deletions = images.listed;
+    plan.change.risks = risks.into_iter().map(|risk| Risk { name_to_type: name.to_owned(), ..risk }).collect();
     Ok(plan.proposing(Command::Team(TeamChange::RemoveNamespace { name: parse_repository(name)?, trash_ms })))
 }
 

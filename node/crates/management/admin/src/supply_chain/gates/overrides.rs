@@ -11,6 +11,7 @@ use state::{Resource, View, rows};
 use crate::images::inventory::parse_prefix;
 use crate::paging::page_after;
 use crate::parse::parse_repository;
+use crate::runner::RiskKind;
 use crate::supply_chain::signers::author;
 use crate::types::{
     GateOverride, ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest, WarningCode,
@@ -90,10 +91,12 @@ impl Mutation for SetGateOverrideRequest {
             warnings.push(format!("no gate covers `{repository}`"));
         }
         let settings = Settings::default().with("ttl", [exact_duration(self.ttl_ms)]).with("reason", [&self.reason]);
+        let is_guarded = view.gates_of(&repository)?.iter().any(|(_, row)| !row.gate.observe);
+        let lost = is_guarded.then(|| format!("{image} passes every gate for {}", exact_duration(self.ttl_ms)));
         let exists = context.etag(&Resource::GateOverride(repository.clone(), digest))?.is_some();
         let command = settings.append_to(CliCommand::new("gate override").arg(image));
         let change = GateChange::SetOverride { repository, digest, reason: self.reason.clone(), ttl_ms: self.ttl_ms };
-        let plan = Plan::put(exists, &subject, settings.diff(None), command);
+        let plan = Plan::put(exists, &subject, settings.diff(None), command).risk(RiskKind::EndsProtection, lost);
         Ok(plan.warn(WarningCode::NoEffect, warnings).proposing(Command::Gate(change)))
     }
 }

@@ -11,10 +11,11 @@ use state::command::{Command, GateChange};
 use state::rows::{self, GateRow};
 use state::{Resource, View};
 
-use super::preview;
+use super::{preview, weakening};
 use crate::images::inventory::parse_prefix;
 use crate::paging::page_after;
 use crate::policies::preview::take_turn;
+use crate::runner::RiskKind;
 use crate::types::{
     Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse, WarningCode,
 };
@@ -117,6 +118,8 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         let is_team = rows::Gate::is_team(&id);
         let kind = if is_team { "team gate" } else { "gate" };
         let subject = format!("the {kind} for {}", crate::syntax::describe_prefix(&prefix));
+        let lost = context.view().gate(&id)?.map(|old| weakening::lost_protections(&old.gate, gate.as_ref()));
+        let lost = Vec::from_iter(lost.iter().flatten().map(|phrase| format!("{subject} {phrase}")));
         let mut response = SetGateResponse { settings: gate.clone().map(to_message), ..Default::default() };
         let command = |name| CliCommand::new(name).prefix(&prefix).flag_if(is_team, "--team");
         let plan = if let Some(gate) = &gate {
@@ -133,6 +136,7 @@ impl Mutation<SetGateResponse> for SetGateRequest {
             Plan::new(Action::Remove, subject, command("gate remove"))
         };
         let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &id, gate.as_ref())?).rate_limited();
+        let plan = plan.risk(RiskKind::EndsProtection, lost);
         Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix: id, gate })).returning(response))
     }
 

@@ -18,6 +18,7 @@ use state::view::{Error as StateError, View};
 
 use super::worker::{Worker, explain, parse_digest, refused};
 use crate::parse::resolve_reference;
+use crate::runner::RiskKind;
 use crate::runner::{WarningCode, non_empty};
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings, Write};
@@ -201,7 +202,8 @@ impl Mutation for SetScanDatabaseRequest {
             let warning = "without a database nothing is scanned, and gates that deny by severity refuse promotions";
             let plan = Plan::new(Action::Remove, subject, CliCommand::new("scan database remove"))
                 .unchanged_if(old.is_none(), subject);
-            return Ok(plan.warn(WarningCode::Gate, [warning]).proposing(Command::Scan(ScanChange::SetDatabase(None))));
+            let plan = plan.warn(WarningCode::Gate, [warning]).risk(RiskKind::EndsProtection, old.map(|_| warning));
+            return Ok(plan.proposing(Command::Scan(ScanChange::SetDatabase(None))));
         }
         let new = self.settings.as_ref().ok_or_else(Error::no_change)?;
         let source = parse_source(new)?;

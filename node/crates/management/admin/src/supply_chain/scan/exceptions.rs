@@ -9,7 +9,7 @@ use domain::Digest;
 use domain::digest::{decode_hex_bytes, encode_hex};
 use domain::text::is_unprintable;
 use domain::units::exact_duration;
-use health::units::count;
+use health::units::{count, name_some};
 use itertools::Itertools;
 use runtime::clock;
 use scans::Finding;
@@ -21,6 +21,7 @@ use state::rows::{self, ExceptionKey};
 use crate::images::inventory::parse_prefix;
 use crate::paging::{page_limit, unknown_cursor};
 use crate::parse::parse_repository;
+use crate::runner::RiskKind;
 use crate::types::{
     ImportScanExceptionsRequest, ImportScanExceptionsResponse, ListScanExceptionsRequest, ListScanExceptionsResponse,
     NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, WarningCode,
@@ -150,6 +151,7 @@ impl Mutation for SetScanExceptionsRequest {
             }
             _ => Plan::new(Action::Change, format!("{} exceptions", set.len() + remove.len()), CliCommand::default()),
         };
+        let plan = plan.risk(RiskKind::EndsProtection, passing_gates(context.view(), &set)?);
         Ok(with_commands(plan.warn(WarningCode::NoEffect, unmatched_scopes(context.view(), &set)?), set, remove))
     }
 }
@@ -173,6 +175,18 @@ fn with_commands(mut plan: Plan, mut set: Vec<NewException>, mut remove: Vec<Exc
         plan = plan.proposing(Command::Scan(change));
     }
     plan
+}
+
+/// Names the findings that a gate stops refusing. Elsewhere, an exception changes only the reports.
+fn passing_gates(view: &View, set: &[NewException]) -> Result<Option<String>, Error> {
+    let mut gates = view.gates()?;
+    gates.retain(|(_, row)| row.gate.deny.is_some() && !row.gate.observe);
+    let is_guarded = |scope: &str| {
+        gates.iter().map(|(id, _)| rows::Gate::prefix_of(id)).any(|gate| covers(gate, scope) || covers(scope, gate))
+    };
+    let guarded = set.iter().filter(|new| is_guarded(&new.key.prefix));
+    let names = Vec::from_iter(guarded.map(|new| phrase(&describe_key(&new.key))));
+    Ok((!names.is_empty()).then(|| format!("gates stop refusing {}", name_some(&names, WARNINGS_MAX))))
 }
 
 /// Warns of scopes that are probably mistyped.
@@ -232,7 +246,9 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
                 .warn(WarningCode::Gate, contradicted.iter().take(DETAILS_MAX).map(describe_removal))
                 .warn(WarningCode::NoEffect, warnings);
         let response = ImportScanExceptionsResponse { imported, skipped, ..Default::default() };
-        Ok(with_commands(plan, by_key.into_values().collect(), contradicted).returning(response))
+        let set = Vec::from_iter(by_key.into_values());
+        let plan = plan.risk(RiskKind::EndsProtection, passing_gates(context.view(), &set)?);
+        Ok(with_commands(plan, set, contradicted).returning(response))
     }
 }
 
