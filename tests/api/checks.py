@@ -84,7 +84,7 @@ def start_with_data(folder: Path) -> None:
         "robot create payments-dev+ci",
         "grant payments-dev admin payments",
         "grant payments-dev+ci push payments",
-        "grant * pull public",
+        "grant * pull public --yes",
         "access require-login",
         "policy set payments --quota 1GB --retention last=20 --trash 7d",
         "webhook allow --http --network 127.0.0.1 --port 9000",

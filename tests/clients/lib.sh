@@ -157,7 +157,7 @@ without_login() {
   local repository=$1 region
   shift
   [ -n "$OPEN" ] || refused "a pull without a login" "unauthorized|denied|authentication required|authorization failed" "$@" "$REGISTRY"
-  "$CLUSTER_CLI" grant '*' pull "$repository" --endpoint "$PEER" >/dev/null
+  "$CLUSTER_CLI" grant '*' pull "$repository" --yes --endpoint "$PEER" >/dev/null
   for region in $REGIONS; do
     wait_for 90 "$region lets everybody pull" curl -fsS "https://$region/v2/$repository/tags/list"
   done

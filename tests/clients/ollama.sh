@@ -58,7 +58,7 @@ if [ -n "$OPEN" ]; then
   transfers "push with TLS" up "$size" $((size + overhead)) ollama push "$PROXY/clients/ollama"
 else
   refused "a pull without a login" "Ollama cannot send a password" ollama pull "$PROXY/clients/ollama"
-  "$CLUSTER_CLI" grant '*' pull clients/ollama --network 127.0.0.0/8 --endpoint "$PEER" >/dev/null
+  "$CLUSTER_CLI" grant '*' pull clients/ollama --network 127.0.0.0/8 --yes --endpoint "$PEER" >/dev/null
   for region in $REGIONS; do
     wait_for 30 "the grant in $region" curl -fsS "https://$region/v2/clients/ollama/tags/list"
   done

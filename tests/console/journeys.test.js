@@ -88,7 +88,7 @@ test("an image is seen to arrive in another region without a reload", async () =
   const inTokyo = page.locator("#region-tokyo");
   await inTokyo.getByText("Complete", { exact: true }).waitFor();
   // A paused region still takes the copies that a push needs for its durability.
-  await cluster.cli("policy", "set", "shop/cart", "--durability", "local");
+  await cluster.cli("policy", "set", "shop/cart", "--durability", "local", "--yes");
   await cluster.cli("pause", "tokyo");
   // A linearizable read, so that tokyo has applied the pause.
   await new Registry(tokyo).resolve("shop/cart", "absent");

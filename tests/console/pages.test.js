@@ -87,7 +87,7 @@ test("markup and right-to-left marks stay text, also in a live update", async ()
 });
 
 test("a stored blob or manifest is downloaded, not rendered", async () => {
-  await cluster.cli("grant", "*", "pull", "public");
+  await cluster.cli("grant", "*", "pull", "public", "--yes");
   const config = await registry.blob("public/page", "text/html", Buffer.from(`<!doctype html>${MARKUP}`));
   await registry.manifest("public/page", "html", { config, layers: [], annotations: { MARKUP } });
   for (const path of [`blobs/${config.digest}`, "manifests/html"]) {

@@ -26,7 +26,7 @@ try {
   await take("repositories", PAGES.repositories, "light");
   await take("dry-run", "/console/tag/rollback?repository=payments/api&tag=latest", "light");
   await take("regions", PAGES.regions, "dark");
-  await cluster.cli("policy", "set", "payments", "--durability", "local");
+  await cluster.cli("policy", "set", "payments", "--durability", "local", "--yes");
   await cluster.cli("pause", "tokyo");
   await pushRelease(registry, "v2.15.0", MEGABYTE);
   await take("image", PAGES.image, "light");

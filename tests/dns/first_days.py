@@ -183,7 +183,7 @@ def move_tokyo(internet):
 
 def rename(internet):
     resolver, old = resolvers["virginia"][0], delegation()
-    for command in f"dns set {TYPO}", "dns stop":
+    for command in f"dns set {TYPO}", "dns stop --yes":
         code, output = attempt("paris", f"echo no | script -qec 'cluster-cli {command}' /dev/null")
         assert code == 1 and "nothing was changed" in output, output
     machines["paris"].shell(f"cluster-cli dns set {TYPO}")
@@ -191,7 +191,7 @@ def rename(internet):
     assert attempt("paris", f"cluster-cli dns remove-name {NAME}")[0] == 4
     machines["paris"].shell("cluster-cli cert renew")
     assert resolver.look_up() and certificate_names() == {NAME, f"*.{NAME}"}
-    machines["paris"].shell(f"cluster-cli dns set {NAME} && cluster-cli dns remove-name {TYPO} --force")
+    machines["paris"].shell(f"cluster-cli dns set {NAME} --yes && cluster-cli dns remove-name {TYPO} --force")
     await_codes()
 
     new = follow(DNS_PAGE, "Change the name").splitlines()

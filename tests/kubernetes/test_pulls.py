@@ -86,7 +86,7 @@ class Pulls(ReleaseTest):
 
     def test_containerd_uses_the_mirror_in_its_config_path(self) -> None:
         self.install({})
-        self.cli("grant", "*", "pull", "payments", "--network", machine.POD_RANGE)
+        self.cli("grant", "*", "pull", "payments", "--network", machine.POD_RANGE, "--yes")
         write("certs.d/upstream.example.com/hosts.toml", example("[host.", "operating/pull-through-cache"))
         kubectl("-n", "payments", "run", "api", "--image=upstream.example.com/payments/api:v1.4")
         self.assert_api_runs()

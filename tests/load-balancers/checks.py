@@ -296,7 +296,7 @@ def checks() -> Iterator[tuple[str, Check]]:
     add_region(2, "tokyo", config + 'http.certificate = "registry.crt"\nhttp.key = "registry.key"')
     Path("secret").write_text(cli("robot create ci").stdout.strip())
     cli("grant ci push team")
-    cli(f"grant * pull team --network {NETWORK}")
+    cli(f"grant * pull team --network {NETWORK} --yes")
     proxies = sys.argv[1:] or list(PROXIES)
     for proxy in proxies:
         yield from ((proxy, check) for check in check_proxy(proxy))

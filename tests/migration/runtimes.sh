@@ -49,7 +49,7 @@ podman=(podman --root "$SCRATCH/podman" --runroot "$SCRATCH/run" --tmpdir "$SCRA
 id=$("${podman[@]}" pull --quiet --platform linux/amd64 docker.io/nginx:stable)
 
 say "dockerd pulls through the host alias, although it sends its Docker Hub login"
-cli grant '*' pull docker.io --network 127.0.0.0/8
+cli grant '*' pull docker.io --network 127.0.0.0/8 --yes
 echo "{\"registry-mirrors\": [\"https://docker-io.${REGIONS[2]}\"]}" >daemon.json
 mkdir docker-config
 echo "{\"auths\": {\"https://index.docker.io/v1/\": {\"auth\": \"$(printf hub-user:hub-password | base64)\"}}}" >docker-config/config.json

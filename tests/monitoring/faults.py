@@ -105,7 +105,7 @@ def connections_use_up_file_descriptors() -> None:
 
 def disks_and_a_webhook_receiver_fail() -> None:
     """These faults are independent and slow to show, so they run together."""
-    cli("policy set hasty --durability local")
+    cli("policy set hasty --durability local --yes")
 
     def traffic() -> None:
         push("paris", "hasty/app")
@@ -148,14 +148,14 @@ def other_registries_are_down() -> None:
         cli("mirror resume team")
         push("paris", "team/app")
         request("paris", "GET", "/v2/hub/app/manifests/latest")
-    for command in ["upstream remove hub", "import cancel old", "mirror remove team"]:
+    for command in ["upstream remove hub --yes", "import cancel old", "mirror remove team"]:
         cli(command)
 
 
 def site_stops_polling() -> None:
     with fires("SiteLagging", site="ship-7"):
         assert request("paris", "GET", "/v2/_events?site=ship-7&state=syncing") == 200
-    cli("site remove ship-7")
+    cli("site remove ship-7 --yes")
 
 
 def scans_lack_a_worker_and_then_a_good_database() -> None:
@@ -172,16 +172,16 @@ def scans_lack_a_worker_and_then_a_good_database() -> None:
     scans.push(DATABASE, database(advisories))
     until("the repairs", lambda: not query('ALERTS{alertname=~"LongshoreScan.*"}'))
     cli("gate set scanned --deny high --pulls")
-    cli("scan exception create CVE-2099-0001 scanned --ttl 1h --reason unreachable")
+    cli("scan exception create CVE-2099-0001 scanned --ttl 1h --reason unreachable --yes")
     until("the gate to serve the image", lambda: "it passes" in cli("gate check scanned/app:v1").stdout)
     with fires("PullRefusalScheduled"):
         cli("scan exception remove CVE-2099-0001 scanned")
-    cli("gate remove scanned")
+    cli("gate remove scanned --yes")
     stop("worker")
 
 
 def only_replica_rots() -> None:
-    cli("policy set single --durability local --placement paris")
+    cli("policy set single --durability local --placement paris --yes")
     blob = os.urandom(200_000)
     file = blob_file("paris", push("paris", "single/app", blob))
     with fires("BlobsLost", instance=PARIS), fires("ImagesUnavailable"):

@@ -145,7 +145,7 @@ def new_java_database_identifies_archives_and_sends_an_event() -> None:
 
 
 def other_build_without_a_version_scans_again() -> None:
-    cli("policy set team/kinds --scan off")
+    cli("policy set team/kinds --scan off --yes")
     stop("worker")
     Path("trivy.calls").write_text("")
     start_worker("second")

@@ -96,7 +96,7 @@ def import_cases(cases: dict[str, list[Json]]) -> None:
     ]
     header = {"@context": "https://openvex.dev/ns/v0.2.0", "timestamp": "2026-01-02T00:00:00Z"}
     Path("vex.json").write_text(json.dumps({**header, "statements": statements}))
-    imported = cli("scan exception import vex.json team --ttl 1h --json", code=None)
+    imported = cli("scan exception import vex.json team --ttl 1h --yes --json", code=None)
     assert imported.returncode == min(json.loads(imported.stdout)["skipped"], 1), imported.stderr
 
 
@@ -147,7 +147,7 @@ def import_excuses_nothing_that_trivy_reports() -> None:
 
 def later_import_withdraws_only_imported_exceptions() -> None:
     advisory = "CVE-2099-0001"
-    cli(f"scan exception create {advisory} team --package libdemo --ttl 1h --reason planned")
+    cli(f"scan exception create {advisory} team --package libdemo --ttl 1h --reason planned --yes")
     import_cases({advisory: [fixed(APK), fixed(NPM)]})
     import_cases({advisory: [affected(3, f"{APK}@1.0-r0")]})
     items = json.loads(cli(f"scan exception list --advisory {advisory} --json").stdout)["items"]

@@ -43,7 +43,7 @@ const DAY_MS = 86_400_000;
 const REMOTE = `${SOURCE_URL} --allow-http --allow-network 127.0.0.1`;
 const SETTINGS = [
   "policy set payments --quota 2GB --immutable-tags v*",
-  "policy set web --quota 500MB --retention last=20,untagged=7d",
+  "policy set web --quota 500MB --retention last=20,untagged=7d --yes",
   "policy set ml --placement paris,virginia",
   "grant @payments pull,push,delete payments",
   "grant @payments pull base",

@@ -135,7 +135,7 @@ impl Testbed {
             }
             Backend::OtherRegion => {
                 // A paused region still fetches the blobs for which a push waits, so the push must wait for none.
-                operator.try_run(&format!("policy set {PULLED_REPOSITORY} --durability local")).await?;
+                operator.try_run(&format!("policy set {PULLED_REPOSITORY} --durability local --yes")).await?;
                 operator.try_run(&format!("pause {}", self.region().name)).await?;
             }
             Backend::Disk | Backend::Bucket { .. } => {}

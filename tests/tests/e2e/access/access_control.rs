@@ -449,7 +449,7 @@ async fn grants_are_enforced_in_every_region() {
     let robot_of_ada = cli(&cluster, &["robot", "create", "ada+ci"]);
     cli(&cluster, &["grant", "ada+ci", "all", ""]);
     cli(&cluster, &["grant", "releases", "push", "team/app", "--tags", "v*"]);
-    cli(&cluster, &["grant", "*", "pull", "public"]);
+    cli(&cluster, &["grant", "*", "pull", "public", "--yes"]);
     cli(&cluster, &["access", "require-login"]);
     let again = run(&cluster, &["user", "create", "ada", "--password-stdin"], PASSWORD);
     assert_eq!(

@@ -36,7 +36,7 @@ async fn start_open(regions: usize) -> (Cluster, Operator) {
 async fn start_with_login() -> Fixture {
     let fixture = Fixture::start(1).await;
     push_tag(&fixture.cluster).await;
-    fixture.cli.run("grant * pull app").await;
+    fixture.cli.run("grant * pull app --yes").await;
     fixture
 }
 

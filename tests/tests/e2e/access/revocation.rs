@@ -296,7 +296,7 @@ async fn tokens_survive_a_planned_leave_until_the_keys_are_distrusted() {
     paris.run("rotate-keys").await;
     await_pull_status(&reader, 401).await;
     let reader = log_in().await;
-    paris.run("leave virginia --force").await;
+    paris.run("leave virginia --force --yes").await;
     await_pull_status(&reader, 401).await;
 }
 

@@ -59,7 +59,7 @@ async fn second_run_and_export_change_nothing_in_another_region() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_exits_with_5_until_drift_is_corrected() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
-    operator.run("policy set team --trash 1d --retention last=3 --placement paris --quota 1GB").await;
+    operator.run("policy set team --trash 1d --retention last=3 --placement paris --quota 1GB --yes").await;
     for (flags, code) in [("--dry-run", 0), ("--check", 5), ("--check", 5), ("", 0), ("--check", 0)] {
         report(&operator, "[[policy]]\nprefix = 'team'", flags, code).await;
     }
@@ -136,7 +136,7 @@ async fn changed_secret_is_applied_without_being_printed() {
 #[ignore = "runs by area"]
 async fn dry_run_lists_the_tags_that_an_inherited_rule_would_delete() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
-    operator.run("policy set team --retention last=1").await;
+    operator.run("policy set team --retention last=1 --yes").await;
     operator.run("policy set team/app --retention none").await;
     for (number, tag) in [(1, "old"), (2, "new")] {
         cluster.at(0).put_manifest("team/app", tag, &Manifest::padded_index(number, 100)).await.expect("a push");

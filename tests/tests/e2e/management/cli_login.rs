@@ -209,7 +209,7 @@ async fn file_of_a_team_converges_and_prunes_only_its_own_namespace() {
     // The second file replaces the only member of a group that has a grant.
     for text in [file.clone(), file.replace("['payments/ci']", "['payments-dev']")] {
         lead.write("team.toml", &text);
-        lead.run("apply -f team.toml --prune --take-over").await;
+        lead.run("apply -f team.toml --prune --take-over --yes").await;
         lead.run("apply -f team.toml --prune --check").await;
     }
     assert_eq!(api.get("/namespaces/payments/policy").await["trash_ms"], 7_200_000);

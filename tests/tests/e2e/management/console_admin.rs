@@ -54,7 +54,7 @@ impl Site {
 
     /// Puts the images app:v1 and app:v2 in the trash.
     async fn fill_trash(&self) {
-        self.operator.run("policy set app --trash 1d").await;
+        self.operator.run("policy set app --trash 1d --yes").await;
         for (number, tag) in [(1, "v1"), (2, "v2")] {
             self.push(number, tag).await;
             self.operator.run(&format!("image delete app:{tag} --yes")).await;

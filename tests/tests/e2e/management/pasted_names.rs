@@ -12,7 +12,7 @@ async fn start(repositories: &[&str]) -> (Cluster, Operator) {
     let (cluster, operator, _receiver) =
         crate::observability::webhooks::start(1, Options { login: true, ..Options::default() }).await;
     operator.run("dns set registry.test").await;
-    operator.run("policy set / --trash 1d").await;
+    operator.run("policy set / --trash 1d --yes").await;
     for name in repositories {
         cluster.at(0).put_manifest(name, "v1", &Manifest::padded_index(1, 100)).await.expect("a push");
     }

@@ -74,7 +74,7 @@ fn cases() -> [Case; 4] {
 async fn start() -> Fixture {
     let fixture = Fixture::start(1).await;
     for options in SETUP {
-        fixture.cli.run(&format!("policy set {options}")).await;
+        fixture.cli.run(&format!("policy set {options} --yes")).await;
     }
     for (number, tag) in [(1, "old"), (2, "v1"), (3, "new")] {
         assert!(push(&fixture, "team/releases", tag, number).await);
@@ -215,7 +215,7 @@ async fn placement_preview_respects_children_shared_blobs_and_outages() {
 async fn changes_of_imports_and_caches_name_the_images_that_go() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;
-    fixture.cli.run("policy set imported --retention pushed=30d").await;
+    fixture.cli.run("policy set imported --retention pushed=30d --yes").await;
     let removal = fixture.operator.call(200, "DELETE /imports/x?dry_run=true", Value::Null).await;
     assert!(removal["warnings"].to_string().contains("pulled: imported/app:v1"), "{removal}");
     assert_eq!(preview(&fixture, "import finish x").await["warnings"], removal["warnings"]);
@@ -233,7 +233,7 @@ async fn shorter_period_names_the_images_that_go_sooner() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;
     fixture.cli.run("upstream warm cache/app:v1").await;
-    fixture.cli.run("policy set ci --retention pushed=30d").await;
+    fixture.cli.run("policy set ci --retention pushed=30d --yes").await;
     assert!(push(&fixture, "ci/app", "v1", 1).await);
     for (command, image) in
         [("policy set ci --retention pushed=", "ci/app:v1"), ("upstream create x --replace --unused ", "cache/app:v1")]
@@ -248,7 +248,7 @@ async fn shorter_period_names_the_images_that_go_sooner() {
 #[ignore = "runs by area"]
 async fn recursive_restore_previews_its_combined_result() {
     let fixture = Fixture::start(1).await;
-    fixture.cli.run("policy set t --retention size=25KB --trash 7d").await;
+    fixture.cli.run("policy set t --retention size=25KB --trash 7d --yes").await;
     for (seed, repository) in [(1, "t/live"), (2, "t/a"), (3, "t/b")] {
         let image = Image::new(seed, &[10_000]);
         fixture.cluster.at(0).push_image_with_retries(repository, "v1", &image, WAIT_TIMEOUT).await.unwrap();
@@ -267,7 +267,7 @@ async fn recursive_restore_previews_its_combined_result() {
 #[tokio::test]
 async fn deleting_a_last_tag_names_the_image_that_retention_then_deletes() {
     let fixture = Fixture::start(1).await;
-    fixture.cli.run("policy set ci --retention untagged=1d").await;
+    fixture.cli.run("policy set ci --retention untagged=1d --yes").await;
     assert!(push(&fixture, "ci/app", "v1", 1).await);
     let deletion = preview(&fixture, "tags delete ci/app v1").await;
     assert!(deletion["summary"].to_string().contains("move 1 manifest to the trash later"), "{deletion}");
@@ -293,6 +293,6 @@ async fn import_that_starts_to_prune_names_the_tags_that_go() {
     let source = fixture.add_remotes("x").await;
     source.push_image("app", "v2", &Image::new(2, &[100])).await;
     source.delete_tag("app", "v1").await;
-    let change = fixture.cli.json("import start x --replace --prefix imported --prune").await.unwrap().remove(0);
+    let change = fixture.cli.json("import start x --replace --prefix imported --prune --yes").await.unwrap().remove(0);
     assert!(change["warnings"].to_string().contains("deletes imported/app:v1"), "{change}");
 }

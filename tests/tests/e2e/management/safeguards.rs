@@ -32,7 +32,7 @@ async fn manifest_head_counts_as_use() {
     for (number, tag) in [(1, "used"), (2, "unused")] {
         cluster.at(0).put_manifest("app", tag, &Manifest::padded_index(number, 100)).await.expect("a push");
     }
-    succeeds(&cluster, "policy set app --retention pulled=10s");
+    succeeds(&cluster, "policy set app --retention pulled=10s --yes");
     let tags = wait::until("retention to delete a tag", WAIT_TIMEOUT, || async {
         assert_eq!(head(&cluster, 0, "/v2/app/manifests/used".to_owned()).await, StatusCode::OK);
         let tags = cluster.at(0).tags("app").await.map_err(|error| format!("{error:?}"))?;
@@ -94,9 +94,9 @@ async fn policy_change_lists_overriding_prefixes() {
         printed.contains("team/app") && printed.contains("team/web") && printed.contains("--recursive"),
         "{printed}"
     );
-    succeeds(&cluster, "policy remove team/web");
+    succeeds(&cluster, "policy remove team/web --yes");
     assert!(moves("team/app", 2).await && !moves("team/web", 2).await);
-    succeeds(&cluster, "policy set team --immutable-tags v* --recursive");
+    succeeds(&cluster, "policy set team --immutable-tags v* --recursive --yes");
     assert!(!moves("team/app", 3).await);
     assert!(!cli(&cluster, "policy remove team/web").0);
     cluster.finish().await;

@@ -123,7 +123,7 @@ async fn push_at_leader_without_traceparent_includes_fetches_of_all_regions() {
 async fn pull_trace_follows_fetch_through_to_holder() {
     let collector = Collector::start(GRPC, "http").await;
     let cluster = Cluster::start(2, collector.options(&[NEVER_SAMPLE])).await;
-    let policy = ["policy", "set", "app", "--placement", NAMES[0], "--durability", "local", "--endpoint"];
+    let policy = ["policy", "set", "app", "--placement", NAMES[0], "--durability", "local", "--yes", "--endpoint"];
     let output = tests::binaries::cli().args(policy).arg(cluster.regions[0].endpoint()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let blob = Blob::Generated(Content::new(1, 1000));

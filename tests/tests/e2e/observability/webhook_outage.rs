@@ -86,7 +86,7 @@ async fn receiver_gets_all_events_or_exact_gap_after_outage() {
 
     bring_up("back");
     assert!(await_events("back", count).await == all);
-    operator.run(&format!("events --keep-events {}", count - DROPPED)).await;
+    operator.run(&format!("events --keep-events {} --yes", count - DROPPED)).await;
     wait::until("the oldest events to expire", WAIT_TIMEOUT, || async {
         let page =
             cluster.at(0).expect(HttpRequest::new(Method::GET, "/v2/_events?kind=tag-moved"), StatusCode::OK).await;

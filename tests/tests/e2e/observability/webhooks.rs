@@ -279,7 +279,7 @@ async fn failed_events_are_dead_lettered_and_can_be_redelivered() {
         push_tag(&cluster, name).await;
     }
     let before = operator.json("events --kind tag-moved").await.expect("events");
-    operator.run("events --keep-events 1").await;
+    operator.run("events --keep-events 1 --yes").await;
     push_tag(&cluster, "f").await;
     wait::until("old events to expire", WAIT_TIMEOUT, || async {
         operator

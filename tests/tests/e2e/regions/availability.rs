@@ -88,7 +88,7 @@ async fn outage_and_loss_of_the_only_holder_are_reported_until_repaired() {
     await_metric(&cluster, "longshore_unavailable_images", 0).await;
 
     cluster.kill(2);
-    await_success(&paris, "leave tokyo --force").await;
+    await_success(&paris, "leave tokyo --force --yes").await;
     await_problem(&paris, "blobs_lost", "image delete jp/app:v1 --yes").await;
     paris.run("image delete jp/app:v1 --yes").await;
     repair_as_printed(&paris, &await_problem(&paris, "pushes_blocked", "`jp`").await).await;
@@ -114,7 +114,7 @@ async fn replicas_outside_a_strict_placement_do_not_make_an_image_available() {
     let explained = paris.json("policy explain eu/empty").await.unwrap().remove(0);
     assert_eq!(explained["regions"][2]["keeps"], true, "{explained}");
 
-    await_success(&paris, "leave tokyo --force").await;
+    await_success(&paris, "leave tokyo --force --yes").await;
     let message = await_problem(&paris, "images_unavailable", "--placement paris`").await;
     let refusal = format!("{:?}", cluster.at(0).start_upload("eu/app").await.unwrap_err());
     assert!(refusal.contains("cluster-cli status"), "{refusal}");

@@ -39,8 +39,8 @@ async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
     let paris = operator(&cluster, 0);
     paris.run("leader pin paris").await;
     paris.run("policy set ends --placement paris,tokyo").await;
-    paris.run("policy set home --placement paris --durability local").await;
-    paris.run("policy set strict --placement paris,tokyo --residency strict --durability local").await;
+    paris.run("policy set home --placement paris --durability local --yes").await;
+    paris.run("policy set strict --placement paris,tokyo --residency strict --durability local --yes").await;
     paris.run("policy set strict-pair --placement paris,tokyo --residency strict").await;
     // Far enough for segments.
     cluster.links().delay_all(std::time::Duration::from_millis(10));

@@ -99,17 +99,17 @@ async fn restore_adopts_files_that_moved_after_the_backup() {
     let allowed = vec!["copies_missing", "copy_lost"];
     let mut cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run("policy set team --placement paris").await;
+    operator.run("policy set team --placement paris --yes").await;
     // More blobs than a store may lose without a confirmation.
     let image = Image::new(scale::seed("moved files"), &[2_000; 14]);
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push succeeds");
     let backup = back_up(&cluster, "backup").await;
-    operator.run("policy set team --placement virginia").await;
+    operator.run("policy set team --placement virginia --yes").await;
     await_file_count(&cluster.regions[0], 0).await;
     restore(&mut cluster, &backup).await;
     assert_pullable(&cluster, 0, &image).await;
     await_output(&operator, "recover --confirm --dry-run", "15 surplus replicas").await;
-    operator.run("recover --confirm").await;
+    operator.run("recover --confirm --yes").await;
     await_file_count(&cluster.regions[1], 0).await;
     assert_pullable(&cluster, 1, &image).await;
     cluster.finish().await;
@@ -144,7 +144,7 @@ async fn wrong_backup_destroys_nothing_until_it_is_confirmed() {
     .await;
     restore(&mut cluster, &right).await;
     assert_pullable(&cluster, 0, &image).await;
-    await_output(&operator, "recover --confirm", "2 unknown files").await;
+    await_output(&operator, "recover --confirm --yes", "2 unknown files").await;
     await_file_count(&cluster.regions[0], 2).await;
     assert!(!operator.run("status --json").await.contains("restore_unconfirmed"));
     assert_pullable(&cluster, 0, &image).await;

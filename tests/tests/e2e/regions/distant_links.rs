@@ -14,7 +14,7 @@ async fn cluster_with(image: &Image) -> Cluster {
     let options = Options { round_trip: Duration::from_millis(30), ..Options::meshed() };
     let cluster = Cluster::start(2, options).await;
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run("policy set cold --durability local --placement paris").await;
+    operator.run("policy set cold --durability local --placement paris --yes").await;
     cluster.at(0).push_image("cold", "v1", image).await.expect("a local push");
     wait::until("doctor to show the data connections", WAIT_TIMEOUT, || async {
         let report = operator.try_run("doctor").await?;

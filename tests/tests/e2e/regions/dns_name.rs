@@ -35,7 +35,7 @@ async fn former_name_is_served_until_nothing_needs_it_and_it_is_removed() {
     let mut cluster = start(Options::default(), tokyo).await;
     let operator = Operator(cluster.regions[0].endpoint());
     operator.run(&format!("dns set {NAME} --ttl 1s")).await;
-    assert!(operator.run(&format!("dns set {NEW_NAME}")).await.contains(&format!("dns remove-name {NAME}")));
+    assert!(operator.run(&format!("dns set {NEW_NAME} --yes")).await.contains(&format!("dns remove-name {NAME}")));
     for name in [NEW_NAME, NAME, &format!("tokyo.{NAME}")] {
         await_code(&cluster, name, "NOERROR").await;
     }
@@ -63,7 +63,7 @@ async fn closed_registry_port_fails_every_check_before_the_first_certificate() {
     };
     let cluster = start(Options::default(), settings).await;
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run(&format!("dns set {NAME}")).await;
+    operator.run(&format!("dns set {NAME} --yes")).await;
     wait::until("the problem", WAIT_TIMEOUT, || async {
         let status = operator.json("status").await?.remove(0);
         let problems = status["problems"].as_array().expect("a list").iter();

@@ -411,8 +411,8 @@ async fn commands_say_what_changes_in_dns() {
         ["2 regions per answer, TTL 1 s", "ca.example.com", "is a guess"].iter().all(|it| page.contains(it)),
         "{page}"
     );
-    errors("grant * pull,push team --tags v*");
-    assert!(errors("grant * pull,push team").contains("tags: v* -> not set"));
+    errors("grant * pull,push team --tags v* --yes");
+    assert!(errors("grant * pull,push team --yes").contains("tags: v* -> not set"));
 
     cli(&cluster, 0, &["dns", "map", "tokyo", "10.81.0.0/16"]);
     cli(&cluster, 0, &["cordon", "tokyo"]);

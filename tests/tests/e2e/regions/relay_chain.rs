@@ -73,7 +73,7 @@ async fn running_upload_reaches_every_region_and_bypasses_one_that_dies() {
 #[ignore = "runs in CI"]
 async fn small_ranges_outside_the_placement_bring_little_more_than_their_bytes() {
     let (cluster, operator) = start(2).await;
-    operator.run("policy set cold --durability local --placement paris").await;
+    operator.run("policy set cold --durability local --placement paris --yes").await;
     let layer = Content::new(1, 40 * MIB + 123);
     cluster.at(0).push_image("cold", "v1", &Image::from_layers(0, std::slice::from_ref(&layer))).await.unwrap();
     cluster.assert_same_state(WAIT_TIMEOUT).await;

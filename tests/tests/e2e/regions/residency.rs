@@ -21,7 +21,7 @@ async fn start(options: Options) -> (Cluster, Operator) {
     let cluster = Cluster::start(3, options).await;
     let operator = Operator(cluster.regions[TOKYO].endpoint());
     wait::until("tokyo to lead", WAIT_TIMEOUT, || operator.try_run("transfer-leader tokyo")).await;
-    operator.run("policy set eu --placement paris,virginia --durability local").await;
+    operator.run("policy set eu --placement paris,virginia --durability local --yes").await;
     (cluster, operator)
 }
 
@@ -104,7 +104,7 @@ async fn region_outside_redirects_pulls_and_refuses_uploads() {
     assert!(!is_in_tokyo(&cluster, &image));
     assert_eq!(tokyo_receives(&cluster, &image.blobs[0].digest()).await, [false, false]);
 
-    operator.run("policy set eu/open --residency off").await;
+    operator.run("policy set eu/open --residency off --yes").await;
     push(&cluster, "eu/open/app", 1).await;
     tokyo.pull_image("eu/open/app", "v1", &image).await.expect("a shared layer follows the open repository");
     assert_eq!(tokyo_receives(&cluster, &image.blobs[0].digest()).await, [true, true]);
@@ -118,7 +118,7 @@ async fn region_outside_redirects_pulls_and_refuses_uploads() {
 async fn copies_outside_go_after_a_purge_and_under_strict_residency() {
     let settings = vec![("http.public_url", "\"http://registry.example.com\"".to_owned())];
     let (cluster, operator) = start(Options { settings, ..Options::default() }).await;
-    operator.run("policy set eu --trash 1d").await;
+    operator.run("policy set eu --trash 1d --yes").await;
     let purged = push(&cluster, "eu/purged", 1).await;
     let cached = push(&cluster, "eu/app", 2).await;
     for (repository, image) in [("eu/purged", &purged), ("eu/app", &cached)] {

@@ -54,7 +54,7 @@ async fn upload_like_dockerd(registry: &Registry, blob: &Blob) {
 #[ignore = "runs by area"]
 async fn dockerd_pushes_over_a_slow_link_without_any_retry() {
     let mut cluster = Cluster::start(2, Options::meshed()).await;
-    Operator(cluster.regions[0].endpoint()).run("policy set first --durability local --placement paris").await;
+    Operator(cluster.regions[0].endpoint()).run("policy set first --durability local --placement paris --yes").await;
     let registry = cluster.at(0);
     let mounted = Content::new(3, 6 * MIB);
     let image = Image::from_layers(3, &[mounted.clone(), Content::new(4, 3 * MIB / 2), Content::new(5, 50_000)]);
@@ -110,7 +110,7 @@ async fn manifest_whose_blobs_are_still_behind_gets_429_while_replication_contin
     let settings = vec![("writes.response_max", "\"6s\"".to_owned())];
     let mut cluster = Cluster::start(2, Options { settings, ..Options::meshed() }).await;
     let operator = Operator(cluster.regions[0].endpoint());
-    operator.run("policy set first --durability local --placement paris").await;
+    operator.run("policy set first --durability local --placement paris --yes").await;
     let (image, registry) = (Image::new(2, &[24 * MIB]), cluster.at(0));
     registry.push_image_with_retries("first", "v1", &image, WAIT_TIMEOUT).await.expect("a push that needs one region");
     cluster.mesh.as_mut().expect("a mesh").throttle(1, MIB / 4);

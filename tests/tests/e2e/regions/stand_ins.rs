@@ -101,7 +101,7 @@ async fn witness_holds_the_layers_of_a_dead_region_and_outlives_their_origin() {
 async fn idle_region_stands_in_where_the_policy_allows_and_hands_back() {
     let (mut cluster, operator) = start(Member::plain("tokyo")).await;
     for (prefix, flags) in [("eu", ""), ("every", " --durability all"), ("strict", " --residency strict")] {
-        operator.run(&format!("policy set {prefix} --placement paris,virginia{flags}")).await;
+        operator.run(&format!("policy set {prefix} --placement paris,virginia{flags} --yes")).await;
     }
     cluster.kill(VIRGINIA);
     let [held, every, strict] = [10, 20, 30].map(image);

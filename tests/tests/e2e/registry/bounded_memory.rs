@@ -189,7 +189,7 @@ async fn uploads_forwarded_over_slow_link() {
     let settings = vec![("writes.response_max", tests::config::quoted("5min"))];
     let mut cluster = Cluster::start(3, Options { meshed: true, settings, ..options() }).await;
     // Streams to other regions have windows of their own, which `concurrent_uploads_on_wan` checks.
-    Operator(cluster.regions[0].endpoint()).run("policy set team --durability local").await;
+    Operator(cluster.regions[0].endpoint()).run("policy set team --durability local --yes").await;
     for region in 0..2 {
         let first = Blob::Generated(Content::new(seed + region as u64, PIECE_BYTES));
         cluster.at(region).push_blob("team/app", &first).await.expect("the blob is accepted");

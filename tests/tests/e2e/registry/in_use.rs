@@ -129,10 +129,10 @@ async fn reported_images_outlast_rules_and_need_force() {
     assert!(report(&cluster, "prod-eu", "team/app:v1").await.unwrap().contains("2 kept for 7 more days"));
     assert!(cli.run("deployed list prod-eu").await.contains("protected for"));
     cli.refusal(&format!("image delete {APP}@{digest} --yes")).await;
-    cli.run("policy set team --trash 1d").await;
+    cli.run("policy set team --trash 1d --yes").await;
     cli.run(&format!("image delete {APP}@{digest} --yes --force")).await;
     assert!(report(&cluster, "prod-eu --dry-run --json", &pod).await.unwrap().contains("are in the trash"));
-    cli.run("deployed remove prod-eu").await;
+    cli.run("deployed remove prod-eu --yes").await;
     await_deletion(&cli, "team/app:v1", async || ()).await;
     let audit = cli.run("audit").await;
     assert!(audit.contains("reporter.remove") && audit.contains("force"), "{audit}");

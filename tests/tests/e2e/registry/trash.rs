@@ -75,7 +75,7 @@ async fn signed_image_outlives_the_grace_period_until_it_is_purged() {
     push(&near, "control", Some("v1"), 5).await;
     await_blobs(&cluster, 10).await;
 
-    cli.run("image delete team/app:v1").await;
+    cli.run("image delete team/app:v1 --yes").await;
     let layer = parts[1].blobs[1].digest();
     for path in ["manifests/v1".to_owned(), format!("manifests/{}", parts[1].manifest.digest), format!("blobs/{layer}")]
     {
@@ -214,7 +214,7 @@ async fn pages_of_the_api_equal_the_cli_listing() {
         push(&client, repository, Some("v2"), seed).await;
         cli.run(&format!("tags delete {repository} v2")).await;
     }
-    cli.run("image delete team/app:v1").await;
+    cli.run("image delete team/app:v1 --yes").await;
     cli.run("repo delete team/app-b --yes").await;
     let (listed, mut after) = (cli.json("trash list").await.unwrap(), String::new());
     assert_eq!(Vec::from_iter(listed.iter().map(|item| &item["kind"])), ["image", "tag", "repository", "tag"]);
@@ -231,10 +231,10 @@ async fn pages_of_the_api_equal_the_cli_listing() {
 #[ignore = "runs by area"]
 async fn leader_removes_expired_entries() {
     let (cluster, cli) = start(1, Options::default()).await;
-    cli.run("policy set team/brief --trash 1s").await;
+    cli.run("policy set team/brief --trash 1s --yes").await;
     for (repository, period_ms) in [("team/app", 604_800_000), ("team/brief", 1_000)] {
         push(&cluster.at(0), repository, Some("v1"), 1).await;
-        assert_eq!(cli.json(&format!("image delete {repository}:v1")).await.unwrap()[0]["trash_ms"], period_ms);
+        assert_eq!(cli.json(&format!("image delete {repository}:v1 --yes")).await.unwrap()[0]["trash_ms"], period_ms);
     }
     until("only the longer period is left", TIMEOUT, || async {
         let items = cli.json("trash list").await?;
@@ -253,7 +253,7 @@ async fn verify_covers_the_layers_in_the_trash() {
     for seed in 1..=12 {
         push(&client, "team/app", Some(&format!("v{seed}")), seed).await;
         if seed % 2 == 0 {
-            cli.run(&format!("image delete team/app:v{seed}")).await;
+            cli.run(&format!("image delete team/app:v{seed} --yes")).await;
         }
     }
     let deleted = push(&client, "team/app-b", Some("v1"), 13).await;

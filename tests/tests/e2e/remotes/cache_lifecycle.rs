@@ -153,7 +153,7 @@ async fn purge_frees_the_disk_and_the_prefix() {
     for _ in 0..2 {
         fixture.fill("v1", &image(1)).await;
         fixture.await_on_disk(&image(1), true).await;
-        fixture.run("upstream remove hub").await;
+        fixture.run("upstream remove hub --yes").await;
         let pull = HttpRequest::new(Method::GET, "/v2/hub/app/manifests/v1");
         fixture.cluster.at(0).expect(pull, StatusCode::NOT_FOUND).await.expect("the tag is gone at once");
         fixture.await_on_disk(&image(1), false).await;

@@ -142,7 +142,7 @@ async fn site_follows_the_feed_and_reports_its_progress() {
     for repository in [APP, "base"] {
         cli(&fleet.central).run(&format!("repo delete {repository} --yes")).await;
     }
-    cli(&fleet.site).run("import start central --replace --follow --prune --prune-max 30").await;
+    cli(&fleet.site).run("import start central --replace --follow --prune --prune-max 30 --yes").await;
     cli(&fleet.site).run("import resume central").await;
     fleet.await_listed("state", json!("failing")).await;
     let status = fleet.await_status("/state", json!("failing")).await;

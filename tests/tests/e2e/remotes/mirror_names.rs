@@ -107,7 +107,7 @@ async fn only_the_registrys_own_names_reach_a_local_namesake() {
         let response = fixture.send(request(ns)).await;
         assert_eq!((response.status.as_u16(), &*response.code()), (404, "NAME_UNKNOWN"), "{ns}");
     }
-    fixture.operator.run("upstream remove docker.io").await;
+    fixture.operator.run("upstream remove docker.io --yes").await;
     assert_eq!(fixture.send(request("other.example.com")).await.status, 200, "without upstreams, `ns` is ignored");
     fixture.cluster.finish().await;
 }
@@ -153,7 +153,7 @@ async fn foreign_credentials_are_anonymous_only_on_the_alias() {
     let fixture = Fixture::start(true).await;
     let (path, login) = ("/token?scope=repository:library/nginx:pull", basic("hub-account", "hub-password"));
     assert_eq!(fixture.status(on_alias(UNPREFIXED), &login).await, 401);
-    fixture.operator.run("grant * pull docker.io").await;
+    fixture.operator.run("grant * pull docker.io --yes").await;
     for authorization in [&fixture.token(on_alias(path).header("authorization", &login)).await, &login, "Bearer a.b"] {
         assert_eq!(fixture.status(on_alias(UNPREFIXED), authorization).await, 200);
     }
@@ -192,14 +192,14 @@ async fn network_grant_is_the_same_resource_in_files_and_the_api() {
     let fixture = Fixture::start(true).await;
     let file = fixture.cluster.directory().join("grants.toml");
     std::fs::write(&file, "grant = [{ grantee = 'net:192.0.2.7', prefix = 'library', permissions = 'pull' }]").unwrap();
-    fixture.operator.run(&format!("apply -f {}", file.display())).await;
+    fixture.operator.run(&format!("apply -f {} --yes", file.display())).await;
     assert!(fixture.operator.run("apply --export").await.contains("net:192.0.2.7/32"));
     fixture.operator.run("role set tests operate").await;
     let revoke = HttpRequest::new(Method::DELETE, "/api/v1/grants/library/net:192.0.2.7%2F32");
     fixture.cluster.at(0).expect(revoke, StatusCode::OK).await.expect("the grant exists");
     assert!(!fixture.operator.run("access show").await.contains("net:"));
 
-    fixture.operator.run("grant * pull library --network 192.0.2.0/24 --network 2001:db8::/32").await;
+    fixture.operator.run("grant * pull library --network 192.0.2.0/24 --network 2001:db8::/32 --yes").await;
     fixture.operator.run("revoke * library --network 192.0.2.0/24").await;
     let exported = fixture.operator.run("apply --export").await;
     assert!(exported.contains("net:2001:db8::/32") && !exported.contains("net:192"), "{exported}");
@@ -212,7 +212,7 @@ async fn override_path_reaches_a_cache_with_its_own_prefix() {
     let fixture = Fixture::start(false).await;
     let source = &fixture.source;
     source.push_image("hub/nginx", "v1", &local_image()).await;
-    fixture.operator.run("upstream remove docker.io").await;
+    fixture.operator.run("upstream remove docker.io --yes").await;
     let connection = format!("--url {} {}", source.url(), source.allow_flags());
     fixture.operator.run(&format!("upstream create docker.io --prefix hub {connection}")).await;
     for (name, image) in [

@@ -131,7 +131,7 @@ async fn converges_after_event_gap() {
     setup.add_mirror(" --prune").await;
     setup.settle().await;
     setup.operator().run("mirror pause team").await;
-    setup.operator().run("events --keep-events 1").await;
+    setup.operator().run("events --keep-events 1 --yes").await;
     setup.delete("deleted").await;
     setup.operator().run("repo delete team/old --yes").await;
     setup.push("team/app", "new", 2).await;
@@ -157,7 +157,7 @@ async fn deletions_are_opt_in_and_spare_other_tags() {
     setup.delete("a").await;
     setup.settle().await;
     assert_eq!(setup.target.tags("team/app").await, ["a", "b"]);
-    setup.add_mirror(" --prune --replace").await;
+    setup.add_mirror(" --prune --replace --yes").await;
     setup.settle().await;
     assert_eq!(setup.target.tags("team/app").await, ["b"]);
     setup.cluster.finish().await;
@@ -353,7 +353,7 @@ async fn deletion_spares_what_the_target_had_or_still_uses() {
     let image = setup.push("team/app", "v1", 5).await;
     setup.settle().await;
     setup.target.push_image("other/app", "v1", &image).await;
-    setup.add_mirror("/other --prune --replace").await;
+    setup.add_mirror("/other --prune --replace --yes").await;
     setup.delete(&image.manifest.digest).await;
     setup.settle().await;
     setup.assert_pullable("other/app", "v1", &image).await;
@@ -370,7 +370,7 @@ async fn removing_a_cache_deletes_nothing_at_its_upstream() {
     setup.operator().run(&format!("upstream create vendor --url {url}/vendor {LOOPBACK}")).await;
     setup.operator().run(&format!("mirror create / {url} --name team --prune {LOOPBACK}")).await;
     setup.cluster.at(0).pull_image("vendor/base", "v1", &image).await.expect("the cache fetches it");
-    setup.operator().run("upstream remove vendor").await;
+    setup.operator().run("upstream remove vendor --yes").await;
     wait::until("the purge", WAIT_TIMEOUT, || async {
         setup.cluster.at(0).manifest("vendor/base", &image.manifest.digest).await.err().ok_or_else(String::new)
     })

@@ -108,7 +108,7 @@ async fn site_follows_exactly_what_its_account_may_pull() {
 
     let foreign = caught_up(&third).replace("after=", "after=0");
     assert_eq!(poll(&site, &foreign).await["site"]["full_sync"], true, "the cursor is of another cluster");
-    operator.run("events --keep-events 1").await;
+    operator.run("events --keep-events 1 --yes").await;
     for tag in ["v2", "v3", "v4", "v5", "v6", "v7", "v8", "v9"] {
         push(&cluster, "team/new", tag).await;
     }

@@ -252,11 +252,11 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
     println!("{}", operator.run("cert renew").await);
     await_new_certificate(&cluster, &format!("tokyo.{NAME}"), &pebble.root, &mut seen).await;
 
-    operator.run("dns set images.longshore.test").await;
+    operator.run("dns set images.longshore.test --yes").await;
     operator.run("cert renew").await;
     await_new_certificate(&cluster, "tokyo.images.longshore.test", &pebble.root, &mut seen).await;
     server_certificate(cluster.regions[1].http, NAME, &pebble.root).await.expect("the former name is still covered");
-    let (_, warning) = operator.exit_code_and_errors(&format!("cert set --chain-file {chain} --key-file {key}")).await;
+    let (_, warning) = operator.exit_code_and_errors(&format!("cert set --chain-file {chain} --key-file {key} --yes")).await;
     assert!(warning.contains("does not cover images.longshore.test"), "{warning}");
     cluster.finish().await;
 }

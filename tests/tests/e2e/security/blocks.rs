@@ -28,7 +28,7 @@ async fn block_applies_in_every_region_and_repository_when_the_command_returns()
     push(&cluster.at(0), "other/copy", "v1", 1).await;
     let index = Manifest::index(&[&platform.manifest]);
     cluster.at(0).put_manifest("team/app", "v1", &index).await.unwrap();
-    cli.run(&format!("gate override team/app@{} --ttl 1h --reason earlier", index.digest)).await;
+    cli.run(&format!("gate override team/app@{} --ttl 1h --reason earlier --yes", index.digest)).await;
     cluster.at(1).manifest("team/app", "v1").await.unwrap();
     cluster.make_leader(0).await;
     cluster.stop(2).await;
@@ -54,7 +54,7 @@ async fn block_applies_in_every_region_and_repository_when_the_command_returns()
     let refused = format!("{:?}", cluster.at(1).push_image("new", "v1", &unseen).await.unwrap_err());
     assert!(refused.contains("403") && refused.contains("incident-42"), "{refused}");
     assert_eq!(cli.json("block list").await.unwrap()[0]["items"].as_array().unwrap().len(), 2);
-    cli.run(&format!("block remove {}", index.digest)).await;
+    cli.run(&format!("block remove {} --yes", index.digest)).await;
     cluster.at(1).pull_image("other/copy", "v1", &platform).await.unwrap();
     assert!(cli.run("audit").await.contains("block.remove"));
     cluster.restart(2);

@@ -213,7 +213,7 @@ async fn blob_in_a_shared_bucket_only_is_at_risk_with_either_region() {
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
     let cluster = start(&server).await;
     let operator = tests::operator::Operator(cluster.regions[DISK].endpoint());
-    operator.run("policy set team --durability local").await;
+    operator.run("policy set team --durability local --yes").await;
     operator.run(&format!("pause {}", cluster.regions[DISK].name)).await;
     cluster.at(FIRST).push_image("team/app", "1", &Image::new(1, &[5000])).await.unwrap();
     for index in [FIRST, SECOND] {
@@ -232,7 +232,7 @@ async fn failed_pull_reveals_a_loss_in_the_part_of_a_region_that_is_down() {
     let mut cluster = start(&server).await;
     let operator = tests::operator::Operator(cluster.regions[DISK].endpoint());
     let placement = [FIRST, SECOND].map(|index| cluster.regions[index].name).join(",");
-    operator.run(&format!("policy set team --placement {placement} --durability local")).await;
+    operator.run(&format!("policy set team --placement {placement} --durability local --yes")).await;
     let image = Image::new(1, &[5000]);
     cluster.at(FIRST).push_image("team/app", "v1", &image).await.unwrap();
     cluster.stop(FIRST).await;

@@ -129,7 +129,7 @@ pub(super) async fn lose_everything(world: &mut World) -> Step {
     let output = world.command(&start).await?;
     // A newer backup can have images that no export has.
     let force = if is_export_newer { must_succeed(world, output).map(|_| "")? } else { "--force" };
-    let output = world.command(&format!("import finish {job} {force}")).await?;
+    let output = world.command(&format!("import finish {job} {force} --yes")).await?;
     must_succeed(world, output)?;
     world.model.load_export(&newest.metadata, is_export_newer);
     Ok(())
@@ -150,7 +150,7 @@ pub(super) async fn recover(world: &mut World) -> Step {
 pub(super) async fn confirm(world: &mut World) -> Step {
     require(world.model.has_had_loss)?;
     world.model.unconfirmed.clear();
-    world.attempt("recover --confirm").await;
+    world.attempt("recover --confirm --yes").await;
     Ok(())
 }
 

@@ -14,7 +14,7 @@ pub(super) async fn set(world: &mut World) -> Step {
         zone.issuers = vec![issuer];
         format!("--caa {issuer}")
     };
-    change(world, &format!("dns set {} {flag}", Zone::NAME), zone).await
+    change(world, &format!("dns set {} {flag} --yes", Zone::NAME), zone).await
 }
 
 /// Gives the registry another name, or returns to the first and removes the other.
@@ -23,9 +23,9 @@ pub(super) async fn rename(world: &mut World) -> Step {
     require(zone.is_some())?;
     let zone = zone.unwrap_or_default();
     if !zone.has_other_name {
-        return change(world, &format!("dns set {}", Zone::OTHER_NAME), Zone { has_other_name: true, ..zone }).await;
+        return change(world, &format!("dns set {} --yes", Zone::OTHER_NAME), Zone { has_other_name: true, ..zone }).await;
     }
-    change(world, &format!("dns set {}", Zone::NAME), zone.clone()).await?;
+    change(world, &format!("dns set {} --yes", Zone::NAME), zone.clone()).await?;
     let remove = format!("dns remove-name {} --force", Zone::OTHER_NAME);
     change(world, &remove, Zone { has_other_name: false, ..zone }).await
 }

@@ -37,8 +37,8 @@ pub(super) async fn sign_upstream(world: &mut World) -> Step {
     let check = async |world: &World| compare(world, member, &repository, &index, (200, 0)).await;
     world.expect(Rule::NoSurprise, "pulls and `gate check` accept an image that was signed upstream", check).await;
 
-    run(world, &format!("gate remove {name}")).await?;
-    run(world, &format!("upstream remove {name}")).await
+    run(world, &format!("gate remove {name} --yes")).await?;
+    run(world, &format!("upstream remove {name} --yes")).await
 }
 
 async fn run(world: &World, command: &str) -> Step {

@@ -26,7 +26,7 @@ pub(super) async fn report(world: &mut World) -> Step {
 
 pub(super) async fn remove_reporter(world: &mut World) -> Step {
     require(!world.model.metadata.deployed.is_empty())?;
-    world.command("deployed remove prod").await?;
+    world.command("deployed remove prod --yes").await?;
     world.model.metadata.deployed.clear();
     Ok(())
 }
@@ -45,5 +45,5 @@ pub(super) async fn block(world: &mut World) -> Step {
             world.violate(Rule::NoSurprise, "no region serves a blocked image", detail);
         }
     }
-    world.command(&format!("block remove {digest}")).await.map(drop)
+    world.command(&format!("block remove {digest} --yes")).await.map(drop)
 }

@@ -136,7 +136,7 @@ pub(super) async fn pull_during_outage(world: &mut World) -> Step {
 
 pub(super) async fn remove_upstream(world: &mut World) -> Step {
     require(world.model.metadata.jobs.contains_key(&JobKind::Upstream))?;
-    if world.command("upstream remove vendor").await?.is_ok() {
+    if world.command("upstream remove vendor --yes").await?.is_ok() {
         world.model.metadata.jobs.remove(&JobKind::Upstream);
         world.model.cached.clear();
     }
@@ -213,9 +213,9 @@ pub(super) async fn end_import(world: &mut World) -> Step {
     let is_finished = world.one_in(2);
     let preview = preview(world, if is_finished { "import finish old" } else { "import cancel old" }).await?;
     if is_finished {
-        world.command("import finish old --force").await?;
+        world.command("import finish old --force --yes").await?;
     }
-    if world.command("import cancel old").await?.is_ok() {
+    if world.command("import cancel old --yes").await?.is_ok() {
         world.model.metadata.jobs.remove(&JobKind::Import);
     }
     compare_preview(world, &preview).await

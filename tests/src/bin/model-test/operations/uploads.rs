@@ -37,7 +37,7 @@ async fn begin(world: &mut World, quota_bytes: u64) -> Step<(usize, Registry)> {
 
 async fn end(world: &mut World) -> Step {
     world.command(&format!("repo delete {REPOSITORY} --yes")).await?;
-    world.command("policy remove scratch").await.map(drop)
+    world.command("policy remove scratch --yes").await.map(drop)
 }
 
 pub(super) async fn push_and_delete(world: &mut World) -> Step {
@@ -136,7 +136,7 @@ pub(super) async fn abandon(world: &mut World) -> Step {
     let broken = break_off(world, &registry, &layer).await?;
     world.expect(Rule::Ownership, "every copy of an upload appears in `uploads list`", check_copies_are_listed).await;
     if world.one_in(2) {
-        world.command(&format!("policy set scratch --placement {} --residency strict", world.region(origin))).await?;
+        world.command(&format!("policy set scratch --placement {} --residency strict --yes", world.region(origin))).await?;
     } else {
         broken.cancel().await.map_err(inconclusive)?;
     }

@@ -175,7 +175,7 @@ async fn anonymous_grant_counts_the_repositories_that_it_opens() {
     browser.confirm(&preview, "payments").await;
     assert!(browser.open("namespace/members?name=payments").await.contains(">Public<"));
 
-    let (_, errors) = fixture.cli.exit_code_and_errors("access open").await;
+    let (_, errors) = fixture.cli.exit_code_and_errors("access open --yes").await;
     assert!(errors.contains("2 repositories become readable without a login"), "{errors}");
 }
 

@@ -290,7 +290,7 @@ async fn contents_follow_replication_placement_and_residency() {
     let virginia = Api(cluster.at(1));
     let has_config = |image: &Image| !cluster.regions[1].files(&image.blobs[0].digest()["sha256:".len()..]).is_empty();
 
-    cli.run("policy set eu --placement paris --durability local").await;
+    cli.run("policy set eu --placement paris --durability local --yes").await;
     let placed = application(json!({ "zone": "eu" }));
     push(&paris, "eu/app:v1", &placed).await;
     shown(&virginia, "eu/app:v1", "ready").await;

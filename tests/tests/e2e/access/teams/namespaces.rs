@@ -124,7 +124,7 @@ async fn pruned_namespace_can_be_restored_from_its_trash() {
     let path = folder.path().join("settings.toml");
     let apply = async |text: &str| {
         std::fs::write(&path, text).unwrap();
-        fixture.cli.try_run(&format!("apply -f {} --prune", path.display())).await
+        fixture.cli.try_run(&format!("apply -f {} --prune --yes", path.display())).await
     };
     fixture.cli.run("grant lead admin web").await;
     apply("namespace = [{ name = 'pay' }]").await.expect("a creation");

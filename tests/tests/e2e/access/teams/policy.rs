@@ -34,7 +34,7 @@ async fn push(api: &Api, repository: &str, tags: &[(u64, &str)]) {
 async fn team_adds_to_the_operators_policy_and_cannot_weaken_it() {
     let (fixture, lead) = start().await;
     let Fixture { operator, cli, .. } = &fixture;
-    cli.run("policy set org --retention last=2 --trash 1h").await;
+    cli.run("policy set org --retention last=2 --trash 1h --yes").await;
     let put = format!("PUT {POLICY}");
     let refusal = lead.call(403, "PUT /policies/org%2Fshop", json!({})).await;
     assert!(refusal.to_string().contains("/namespaces/org/shop/policy"), "{refusal}");
@@ -92,7 +92,7 @@ async fn team_adds_to_the_operators_policy_and_cannot_weaken_it() {
 async fn new_size_limit_names_the_command_that_enforces_it() {
     let (fixture, lead) = start().await;
     lead.create(POLICY, json!({ "trash_ms": 365 * 86_400_000_u64, "immutable_tags": ["*"] })).await;
-    let output = fixture.cli.run("policy set org/shop --retention size=1MB --json").await;
+    let output = fixture.cli.run("policy set org/shop --retention size=1MB --json --yes").await;
     assert!(output.contains("`cluster-cli policy set org/shop --quota SIZE`"), "{output}");
 }
 
@@ -125,10 +125,10 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
     let cli = &fixture.cli;
     let put = format!("PUT {POLICY}");
     let year = json!({ "trash_ms": 365 * 86_400_000_u64 });
-    cli.run("policy set org/shop --trash off --retention size=1MB").await;
+    cli.run("policy set org/shop --trash off --retention size=1MB --yes").await;
     lead.call(409, &put, year.clone()).await;
     lead.call(409, &put, json!({ "immutable_tags": ["*"] })).await;
-    cli.run("policy set org/shop --quota 15kB --inherit trash").await;
+    cli.run("policy set org/shop --quota 15kB --inherit trash --yes").await;
     lead.create(POLICY, year).await;
     let preview = cli.run("policy set org/shop --trash off --dry-run --json").await;
     assert!(preview.contains("stops applying"), "{preview}");
@@ -144,7 +144,7 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
     push(&lead, "org/shop/app", &[(2, "v2")]).await;
 
     assert!(cli.run("policy set org/shop --team --scan on").await.contains("(team policy)"));
-    cli.run("policy set org/shop --team --inherit trash").await;
+    cli.run("policy set org/shop --team --inherit trash --yes").await;
     let shown = lead.get(POLICY).await;
     assert!(shown["trash_ms"].is_null() && shown["effective"]["scan"] == true, "{shown}");
     assert_eq!(fixture.operator.get("/policies/org%2Fshop").await["scan"], Null);
@@ -154,7 +154,7 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
 #[ignore = "runs by area"]
 async fn deleted_images_free_the_quota_but_cannot_be_cycled() {
     let (fixture, lead) = start().await;
-    fixture.cli.run("policy set org/shop --quota 15kB --trash off").await;
+    fixture.cli.run("policy set org/shop --quota 15kB --trash off --yes").await;
     let delete = async || lead.call(200, "DELETE /repositories/org%2Fshop%2Fapp/images/v1", Null).await;
     let images = [1, 2].map(|seed| Image::new(seed, &[10_000]));
     lead.0.push_image("org/shop/app", "v1", &images[0]).await.unwrap();
@@ -196,7 +196,7 @@ async fn team_gate_applies_beside_the_operators_gate() {
     let passes = async |tag: &str| lead.0.push_image("org/shop/app", tag, &Image::new(1, &[100])).await.is_ok();
     assert_eq!([passes("dev").await, passes("stage").await, passes("prod").await], [true, false, false]);
     assert!(cli.run("gate list").await.contains("org/shop (team)"));
-    cli.run("gate remove org/shop --team").await;
+    cli.run("gate remove org/shop --team --yes").await;
     assert_eq!([passes("stage").await, passes("prod").await], [true, false]);
 }
 

@@ -31,7 +31,7 @@ impl Site {
             hub: SourceRegistry::start().await,
             exports,
         };
-        site.cli("policy set team --trash 7d --immutable-tags 'v*' --quota 20KB --retention last=9 --durability 2")
+        site.cli("policy set team --trash 7d --immutable-tags 'v*' --quota 20KB --retention last=9 --durability 2 --yes")
             .await;
         site.cli("policy set us --placement virginia").await;
         site.cli("robot create ci").await;
@@ -71,7 +71,7 @@ impl Site {
 
     /// Makes changes that the earlier policy would refuse.
     async fn move_tags(&mut self) {
-        self.cli("policy set team --immutable-tags 'x*' --quota 1MB").await;
+        self.cli("policy set team --immutable-tags 'x*' --quota 1MB --yes").await;
         for (repository, tag, seed) in NEWEST {
             self.push(repository, tag, seed).await;
         }
@@ -151,7 +151,7 @@ async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
     site.drill.attempt("owner", "cluster-cli import finish restore").await.expect_err("the loss is a difference");
     site.cli("policy set team --durability majority").await;
     site.cli("image delete team/app:late --yes").await;
-    site.cli("import finish restore").await;
+    site.cli("import finish restore --yes").await;
     site.rejoin_and_check().await;
     site.cli("trash restore team/app:old").await;
     site.pull("team/app", "old", 4).await;
@@ -175,11 +175,11 @@ async fn older_export_does_not_undo_a_newer_one() {
     assert!(announced.contains("deletes team/leak:v1") && announced.contains("moves team/app:prod"), "{announced}");
     site.cli("policy set team --durability majority").await;
     site.cli("trash purge team/leak --yes").await;
-    site.cli("import finish restore").await;
-    site.cli("import finish first").await;
+    site.cli("import finish restore --yes").await;
+    site.cli("import finish first --yes").await;
     for name in ["second", "restore"] {
         site.attempt(&format!("import start {name} --restore --from /backup/older --wait")).await.expect(name);
-        site.cli(&format!("import finish {name}")).await;
+        site.cli(&format!("import finish {name} --yes")).await;
     }
     site.rejoin_and_check().await;
     site.drill.cluster.finish().await;
@@ -189,7 +189,7 @@ async fn older_export_does_not_undo_a_newer_one() {
 #[ignore = "runs by area"]
 async fn retention_keeps_the_newest_tags_after_a_restore() {
     let mut site = Site::start().await;
-    site.cli("policy set ci --retention last=9").await;
+    site.cli("policy set ci --retention last=9 --yes").await;
     site.push("ci/app", "repeated", 30).await;
     site.push("ci/app", "first", 31).await;
     site.drill.follow("Take a backup").await;
@@ -204,8 +204,8 @@ async fn retention_keeps_the_newest_tags_after_a_restore() {
     let import = "import start restore --restore --from /backup/monday --base /backup/full --wait";
     site.attempt(import).await.expect_err("a base is missing");
     site.attempt(&format!("{import} --base /backup/sunday")).await.expect("the series is complete");
-    site.cli("import finish restore").await;
-    site.cli("policy set ci --retention last=3").await;
+    site.cli("import finish restore --yes").await;
+    site.cli("policy set ci --retention last=3 --yes").await;
     site.cli("gc run").await;
     assert_eq!(site.drill.cluster.at(0).tags("ci/app").await.expect("a list"), ["afterwards", "fourth", "repeated"]);
     site.drill.cluster.finish().await;
@@ -215,10 +215,10 @@ async fn retention_keeps_the_newest_tags_after_a_restore() {
 #[ignore = "runs by area"]
 async fn pruning_import_announces_only_the_deletions_that_immutability_permits() {
     let mut site = Site::start().await;
-    site.cli("policy set team --immutable-tags 'x*'").await;
+    site.cli("policy set team --immutable-tags 'x*' --yes").await;
     site.purge_leak().await;
     site.export("--since").await;
-    site.cli("policy set copy --immutable-tags 'v*'").await;
+    site.cli("policy set copy --immutable-tags 'v*' --yes").await;
     let import = "import start copy --prefix copy --include 'team/*' --prune --prune-max 100 --wait --from";
     site.attempt(&format!("{import} /backup/full")).await.expect("an import");
     let printed = site.attempt(&format!("{import} /backup/monday")).await.expect_err("an immutable tag stays");

@@ -80,7 +80,7 @@ async fn check_leave(cluster: &mut Cluster, virginia: &Operator) {
     assert!(error.contains("no member of paris was removed"), "{error}");
     assert_eq!(member_names(cluster, VIRGINIA).await, remaining);
 
-    await_success(virginia, "policy set home --placement everywhere").await;
+    await_success(virginia, "policy set home --placement everywhere --yes").await;
     await_success(virginia, "leave paris --yes").await;
     cluster.kill(0);
     cluster.kill(2);

@@ -51,10 +51,10 @@ async fn check_obstacles(paris: &Operator) {
     let upstream = format!("upstream create hub --replace --url {} {} --via", source.url(), source.allow_flags());
     let [via_source, via_target] = ["virginia", "paris"].map(|region| format!("{upstream} {region}"));
     for (set, undo, named) in [
-        ("policy set safe --durability 3", "policy set safe --durability majority", "durability 3"),
+        ("policy set safe --durability 3", "policy set safe --durability majority --yes", "durability 3"),
         (via_source.as_str(), via_target.as_str(), "hub"),
         ("leader pin virginia", "leader auto", "pinned"),
-        ("policy set home --placement virginia", "policy set home --placement everywhere", "`home`"),
+        ("policy set home --placement virginia", "policy set home --placement everywhere --yes", "`home`"),
     ] {
         await_success(paris, set).await;
         for flag in ["--dry-run", "--yes"] {

@@ -35,7 +35,7 @@ async fn regions_are_the_unit_of_replication(options: Options) {
     cluster.make_leader(NEAR).await;
     let paris = operator(&cluster, NEAR);
     for policy in ["safe --durability 2", "quick --durability local", "home --placement paris"] {
-        await_success(&paris, &format!("policy set {policy}")).await;
+        await_success(&paris, &format!("policy set {policy} --yes")).await;
     }
     check_new_member_fills_from_siblings(&mut cluster).await;
     cluster.await_round_trips().await;

@@ -46,7 +46,7 @@ async fn team_reports_and_sees_only_its_own() {
     web.fails(1, "deployed remove pay/k8s/prod", "there is no reporter").await;
     web.fails(1, "block create web/app:v1 --reason test", "role `operate`").await;
     assert!(owner.refusal("deployed remove prod").await.contains("pay/k8s/prod, web/k8s/prod"));
-    web.run("deployed remove prod").await;
-    owner.run("deployed remove prod").await;
+    web.run("deployed remove prod --yes").await;
+    owner.run("deployed remove prod --yes").await;
     cluster.finish().await;
 }

@@ -20,7 +20,7 @@ async fn export_changes_nothing_for_any_caller() {
     let lead = Machine::logged_in(&fixture, "payments-dev", PASSWORD).await;
     let parent = Machine::logged_in(&fixture, "web-dev", PASSWORD).await;
     lead.write("team.toml", &TEAM_FILE.replace("RECEIVER", &fixture.receiver.url));
-    lead.run("apply -f team.toml --take-over").await;
+    lead.run("apply -f team.toml --take-over --yes").await;
     lead.run(&format!("webhook create payments/chat {}", fixture.receiver.url)).await;
     let kinds = json!(["tag-moved", "region-left"]);
     api.create("/webhooks/payments%2Fmixed", json!({ "url": fixture.receiver.url, "kinds": kinds })).await;
@@ -88,7 +88,7 @@ async fn result_states_what_is_in_effect() {
         assert!(output.contains("scanning on") && !output.contains("scanning off"), "{line}: {output}");
     }
     lead.run("policy set payments --scan on --trash 30d").await;
-    let output = fixture.cli.run("policy set payments --trash 1d").await;
+    let output = fixture.cli.run("policy set payments --trash 1d --yes").await;
     assert!(output.contains("kept for 30 d"), "{output}");
     let change = api.call(200, "PUT /namespaces/payments/policy", json!({ "trash_ms": 86_400_000 })).await;
     assert!(change["warnings"].to_string().contains("`scan` is then `on`"), "{change}");

@@ -206,7 +206,7 @@ async fn every_route_answers_each_role_as_listed() {
         site.cli(command).await;
     }
     let digest = add_payments(&site).await;
-    site.cli(&format!("gate override payments/api@{digest} --ttl 1h --reason urgent")).await;
+    site.cli(&format!("gate override payments/api@{digest} --ttl 1h --reason urgent --yes")).await;
     site.cli("scan database set tools/db:2").await;
     let mut wrong = Vec::new();
     for (needs, path, query) in routes() {

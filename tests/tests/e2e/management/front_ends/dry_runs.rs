@@ -29,7 +29,7 @@ async fn check_deletion(site: &Site, driver: Driver, repository: &str, rule: &st
     let fixture = &site.fixture;
     push(fixture, repository, "first", 1).await;
     push(fixture, repository, "second", 2).await;
-    fixture.cli.run(&format!("policy set {repository} --retention {rule}")).await;
+    fixture.cli.run(&format!("policy set {repository} --retention {rule} --yes")).await;
     let [deleted, kept] = ["first", "second"].map(|tag| format!("{repository}:{tag}"));
     let plan = site.api(case, true).await.1;
     assert_eq!(deleted_tags(&plan), [&deleted], "{plan}");
@@ -54,7 +54,7 @@ async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
     let tag = fixture.operator.get("/repositories/staging/tags/v1").await;
     fixture.cli.run("signer create ci --issuer https://ci.test --identity ci@example.com").await;
     fixture.operator.create("/gates/gated", json!({ "tags": ["new"], "signed_by": ["ci"] })).await;
-    fixture.cli.run(&format!("gate override gated@{} --ttl 1d --reason test", tag["digest"].as_str().unwrap())).await;
+    fixture.cli.run(&format!("gate override gated@{} --ttl 1d --reason test --yes", tag["digest"].as_str().unwrap())).await;
     for (driver, target, rule) in [
         (Driver::Cli, "sized", "size=25KB"),
         (Driver::Api, "counted", "last=2"),
@@ -90,7 +90,7 @@ async fn preview_of_a_copy_names_no_hidden_repository() {
     for (seed, repository) in [(1, "shared/hidden"), (2, "shared/own"), (3, "staging")] {
         push(&fixture, repository, "v1", seed).await;
     }
-    for command in ["grant ci pull staging", "grant ci push shared/own", "policy set shared --retention size=25KB"] {
+    for command in ["grant ci pull staging", "grant ci push shared/own", "policy set shared --retention size=25KB --yes"] {
         fixture.cli.run(command).await;
     }
     let line = "POST /repositories/staging/images/v1/retag?dry_run=true";
@@ -109,7 +109,7 @@ async fn copy_is_previewed_while_one_of_three_regions_is_down() {
         push(&fixture, repository, tag, seed).await;
     }
     // With a size limit, the preview asks every node for its pulls.
-    fixture.cli.run("policy set prod --retention size=25KB").await;
+    fixture.cli.run("policy set prod --retention size=25KB --yes").await;
     fixture.cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     fixture.cluster.make_leader(1).await;
     fixture.cluster.kill(2);

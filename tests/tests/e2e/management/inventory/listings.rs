@@ -38,7 +38,7 @@ async fn updated_index_equals_a_rebuilt_one() {
         [get(client, "usage").await, get(client, "repositories").await, get(client, "search?q=v").await]
     };
     read(&test.registry).await;
-    test.cli.run("policy set b --trash 1h").await;
+    test.cli.run("policy set b --trash 1h --yes").await;
     for (seed, name) in (1..).zip(["a:v1", "a:v1", "a:v2", "a:v3", "b:v1", "c:v1"]) {
         test.push(name, seed).await;
     }
@@ -146,7 +146,7 @@ async fn search_finds_names_tags_and_digests() {
 #[ignore = "runs by area"]
 async fn anonymous_search_answers_docker_and_sends_podman_to_the_catalog() {
     let test = Fixture::with_login().await;
-    test.cli.run("grant * pull public").await;
+    test.cli.run("grant * pull public --yes").await;
     test.push("public/app:v1", 1).await;
     test.push("private/app:v1", 2).await;
     let anonymous = Registry::at(test.cluster.regions[0].http.to_string());

@@ -50,7 +50,7 @@ fn select(value: &Value, pointer: &str, fields: &str) -> Value {
 async fn figures_equal_those_of_the_cli_at_the_same_revision() {
     let fixture = Fixture::start(2).await;
     // These give the second region a backlog that stays.
-    fixture.cli.run("policy set  --durability local --immutable-tags release").await;
+    fixture.cli.run("policy set  --durability local --immutable-tags release --yes").await;
     fixture.cli.run("pause virginia").await;
     fixture.add_tenant("payments").await;
     fixture.add_tenant("web").await;

@@ -96,7 +96,7 @@ async fn blob_whose_only_holder_is_down_is_fetched_again() {
     let mut fixture = Fixture::start(3).await;
     let holder = fixture.cluster.follower().await;
     fixture
-        .run(&format!("policy set hub --durability local --placement {}", fixture.cluster.regions[holder].name))
+        .run(&format!("policy set hub --durability local --placement {} --yes", fixture.cluster.regions[holder].name))
         .await;
     fixture.pull(holder, "hub/app").await;
     fixture.await_held(holder, 1).await;
@@ -179,7 +179,7 @@ async fn interrupted_download_is_listed_and_ends_with_its_upstream() {
     })
     .await;
     fixture.cluster.leader().await;
-    fixture.run("upstream remove hub").await;
+    fixture.run("upstream remove hub --yes").await;
     await_spools(&fixture, 0).await;
 }
 
@@ -190,7 +190,7 @@ async fn running_download_ends_when_residency_bars_its_region() {
     let gate = fixture.hold();
     let pull = fixture.begin_pull(1, "hub/app").await;
     let inside = fixture.cluster.regions[0].name;
-    fixture.run(&format!("policy set hub --placement {inside} --residency strict --durability local")).await;
+    fixture.run(&format!("policy set hub --placement {inside} --residency strict --durability local --yes")).await;
     await_spools(&fixture, 0).await;
     drop(gate);
     assert!(pull.finish().await.is_err());

@@ -57,7 +57,7 @@ async fn site_follows_a_block_and_keeps_it_offline() {
     fleet.link.partition();
     fleet.site.kill(0);
     fleet.site.restart(0);
-    let removed = cli(&fleet.central).json("block remove fleet/app:v1").await.unwrap().remove(0);
+    let removed = cli(&fleet.central).json("block remove fleet/app:v1 --yes").await.unwrap().remove(0);
     assert!(removed["pending_sites"][0].as_str().unwrap().starts_with("ship/"), "{removed}");
     await_status(fleet.site.at(0), StatusCode::FORBIDDEN).await;
     fleet.link.heal();

@@ -108,7 +108,7 @@ async fn existing_tag_moves_only_with_overwrite() {
     assert_eq!(subjects(&test.import("").await["problems"]), ["conflict app v1"]);
     test.assert_pulls("app", "v1", &local).await;
     test.assert_pulls("app", &remote.manifest.digest, &remote).await;
-    assert_eq!(test.import("--overwrite --replace").await["problems"], json!([]));
+    assert_eq!(test.import("--overwrite --replace --yes").await["problems"], json!([]));
     test.assert_pulls("app", "v1", &remote).await;
     test.cluster.finish().await;
 }

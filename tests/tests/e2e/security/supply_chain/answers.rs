@@ -223,7 +223,7 @@ async fn check_exceptions(site: &Site) {
     let removal = format!("scan exception remove {CRITICAL} {scope}");
     cli.run(&removal).await;
     assert!(cli.try_run(&removal).await.is_err());
-    cli.run(&format!("scan exception create {CRITICAL} team --package zlib --ttl 1h --reason unrelated")).await;
+    cli.run(&format!("scan exception create {CRITICAL} team --package zlib --ttl 1h --reason unrelated --yes")).await;
     assert_eq!(site.lead.get(SCAN).await["excepted"], 0);
     let (code, _) =
         cli.exit_code_and_errors(&format!("scan exception create {LOW} team/api:v1 --ttl 1h --reason x")).await;
@@ -246,7 +246,7 @@ async fn check_import(site: &Site) {
     let document = json!({ "@context": "https://openvex.dev/ns/v0.2.0", "statements": statements });
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), document.to_string()).expect("a write");
-    let command = format!("scan exception import {} team --ttl 1h", file.path().display());
+    let command = format!("scan exception import {} team --ttl 1h --yes", file.path().display());
     site.fixture.cli.partial_json(&format!("{command} --dry-run")).await.expect("a preview");
     assert_eq!(site.lead.get(SCAN).await["excepted"], 0);
     let (code, imported) = site.fixture.cli.partial_json(&command).await.expect("an import");

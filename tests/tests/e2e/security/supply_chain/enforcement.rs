@@ -162,10 +162,10 @@ async fn only_a_verified_signature_moves_a_guarded_tag() {
     test.cli.run(&promote).await;
 
     // The image is in the trash when the gate learns of the signer.
-    test.cli.run("policy set team/web --trash 1h").await;
+    test.cli.run("policy set team/web --trash 1h --yes").await;
     test.cli.run("image delete team/web:prod-1 --yes").await;
     test.add_signer("next", &next_key).await;
-    test.cli.run("gate set team/web --tags prod-* --signed-by next").await;
+    test.cli.run("gate set team/web --tags prod-* --signed-by next --yes").await;
     test.cli.run("trash restore team/web:prod-1").await;
     assert_eq!(test.cluster.at(0).tags("team/web").await.expect("it exists"), ["prod-1"]);
     test.cluster.finish().await;
@@ -188,11 +188,11 @@ async fn check_pull_gate(test: &Gated, scanner: &Registry) {
     test.attach(API, &signature).await;
     let unsigned = test.image(API, 2).await;
     assert_success(&test.tag("unsigned", &unsigned).await);
-    test.cli.run("gate set team --tags prod-* --signed-by release --pulls --observe").await;
+    test.cli.run("gate set team --tags prod-* --signed-by release --pulls --observe --yes").await;
     assert_success(&test.get("unsigned").await);
     assert_eq!(test.pull_decisions("observed").await, 1);
 
-    test.cli.run("gate remove team").await;
+    test.cli.run("gate remove team --yes").await;
     test.cli.run("gate set team --tags prod-* --signed-by release --pulls").await;
     test.await_get("unsigned", StatusCode::FORBIDDEN).await;
     for reference in ["signed", &child.digest, &signature.reference] {
@@ -212,7 +212,7 @@ async fn check_pull_gate(test: &Gated, scanner: &Registry) {
     assert_success(&test.get("signed").await);
     test.cli.run("signer remove release --yes").await;
     assert_refused(&test.get("signed").await, "unsigned");
-    test.cli.run("gate remove team").await;
+    test.cli.run("gate remove team --yes").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -223,7 +223,7 @@ async fn cached_pull_gate_applies_only_to_its_repository() {
     let digest = test.image(API, 1).await.digest;
     test.image(UNGATED, 1).await;
     assert_success(&test.get(&digest).await);
-    test.cli.run("gate set team --signed-by release --pulls").await;
+    test.cli.run("gate set team --signed-by release --pulls --yes").await;
     let ungated = HttpRequest::new(Method::GET, format!("/v2/{UNGATED}/manifests/{digest}"));
     // Each commit empties the cache, so a single pair of requests might not share it.
     for _ in 0..10 {
@@ -241,7 +241,7 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
     let scanner = Registry::at(test.cluster.regions[0].http.to_string()).with_authorization(basic(&worker.login));
     check_pull_gate(&test, &scanner).await;
 
-    test.cli.run("gate set team --tags prod-* --deny critical --pulls").await;
+    test.cli.run("gate set team --tags prod-* --deny critical --pulls --yes").await;
     let image = Image::new(30, &[100]);
     let registry = test.cluster.at(0);
     for blob in &image.blobs {
@@ -263,10 +263,10 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
     worker.report(digest, &[finding("CVE-2099-0001", "demo", Severity::Critical)]).await;
     assert_refused(&test.tag("prod-1", &image.manifest).await, "vulnerable");
     test.await_get(digest, StatusCode::FORBIDDEN).await;
-    test.cli.run("scan exception create CVE-2099-0001 team/api --ttl 1h --reason unreachable").await;
+    test.cli.run("scan exception create CVE-2099-0001 team/api --ttl 1h --reason unreachable --yes").await;
     test.await_get(digest, StatusCode::OK).await;
     assert_success(&test.tag("prod-1", &image.manifest).await);
-    test.cli.run("scan exception create CVE-2099-0001 team/api --ttl 1s --reason ending").await;
+    test.cli.run("scan exception create CVE-2099-0001 team/api --ttl 1s --reason ending --yes").await;
     wait::until("the grace period", WAIT_TIMEOUT, || async {
         assert_success(&test.get(digest).await);
         let images = metric(&test.cluster.regions[0], "longshore_gate_grace_images").await?;
@@ -281,7 +281,7 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
 #[ignore = "runs in CI"]
 async fn import_and_its_fallback_move_a_guarded_tag_only_after_its_signature() {
     let test = Gated::start(1, Options::default()).await;
-    test.cli.run("gate set team --tags prod-* --signed-by release").await;
+    test.cli.run("gate set team --tags prod-* --signed-by release --yes").await;
     let source = SourceRegistry::in_memory().await;
     let sign = async |image: &Image, form: Form| {
         let signature = test.key.sign(&image.manifest, form);

@@ -251,7 +251,7 @@ async fn only_a_good_newer_database_replaces_the_active_one() {
     worker.0.expect(200, submission(&new, &job, &result)).await;
     assert_eq!(scan_of(&fixture.operator, "team/api").await["counts"]["critical"], 2);
     assert_eq!(scan_of(&fixture.operator, "team/api").await["status"], "incomplete");
-    fixture.cli.run("scan database remove").await;
+    fixture.cli.run("scan database remove --yes").await;
     fixture.operator.call(404, "GET /scan/database", Value::Null).await;
 }
 
@@ -261,7 +261,7 @@ async fn job_stays_inside_its_placement_and_outlives_the_leader() {
     let mut fixture = Fixture::start(3).await;
     let workers = add_workers(&fixture).await;
     let [virginia, tokyo] = [&workers[1], &workers[2]];
-    fixture.cli.run("policy set team --placement paris,virginia --durability local --residency strict").await;
+    fixture.cli.run("policy set team --placement paris,virginia --durability local --residency strict --yes").await;
     push(&fixture, "tools/db", "2", 90).await;
     fixture.cli.run("scan database set tools/db:2").await;
     let database = tokyo.check(days_ago(0), None).await;

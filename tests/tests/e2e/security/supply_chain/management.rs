@@ -162,7 +162,7 @@ async fn check_verdicts(site: &Site) {
 async fn check_overrides(site: &Site) {
     let image = format!("{REPOSITORY}@{}", site.unsigned.digest);
     let registry = &site.fixture.operator.0;
-    site.cli().run(&format!("gate override {image} --ttl 1h --reason <marquee>")).await;
+    site.cli().run(&format!("gate override {image} --ttl 1h --reason <marquee> --yes")).await;
     assert!(site.cli().run(&format!("gate check {image}")).await.contains("override"));
     assert!(site.cli().run("gate overrides team").await.contains(&image));
     assert!(site.page("/console/admin/overrides").await.contains("&lt;marquee"));
@@ -193,7 +193,7 @@ async fn check_settings_file(site: &Site) {
     let cli = site.cli();
     for command in [
         "scan database set tools/db:2 --max-age 3d",
-        "scan exception create cve-2099-0001 team --package demo --ttl 30d --reason planned",
+        "scan exception create cve-2099-0001 team --package demo --ttl 30d --reason planned --yes",
         &format!("signer create ci {KEYLESS} https://ci.test/team/*"),
     ] {
         cli.run(command).await;
@@ -206,7 +206,7 @@ async fn check_settings_file(site: &Site) {
     }
     assert_eq!(cli.run("apply --export").await, exported);
 
-    let (code, warnings) = cli.exit_code_and_errors("signer remove release").await;
+    let (code, warnings) = cli.exit_code_and_errors("signer remove release --yes").await;
     assert!(code == Some(0) && warnings.contains("the gate for `team` will refuse promotions"), "{warnings}");
     assert!(site.page("/console/admin/gates").await.contains("release was removed"));
     cli.refusal("gate check team/api:signed").await;

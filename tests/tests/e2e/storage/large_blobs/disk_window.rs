@@ -43,12 +43,12 @@ async fn layer_is_pushed_past_a_frozen_region_which_then_fetches_it() {
 async fn layer_is_pulled_through_a_region_that_lacks_it() {
     let Some(fixture) = Fixture::start(2, Stores::BucketsWithSmallDisks).await else { return };
     let layer = Content::new(1, LAYER_BYTES);
-    fixture.run("policy set app --durability local --placement paris").await;
+    fixture.run("policy set app --durability local --placement paris --yes").await;
     fixture.push("app", &layer, Style::StreamedPatch, async {}).await;
     fixture.pull(1, "app", &layer).await;
     // Inside the placement, the pull also stores the layer.
     fixture.run("pause virginia").await;
-    fixture.run("policy set app --placement paris,virginia").await;
+    fixture.run("policy set app --placement paris,virginia --yes").await;
     fixture.pull(1, "app", &layer).await;
     fixture.run("resume virginia").await;
     fixture.await_complete("app").await;

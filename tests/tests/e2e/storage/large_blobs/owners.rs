@@ -54,7 +54,7 @@ async fn copies_of_a_broken_upload_are_listed_and_obey_residency() {
 
     fixture.cluster.kill(2);
     let inside = fixture.cluster.regions[0].name;
-    let command = format!("policy set eu --placement {inside} --residency strict --durability local");
+    let command = format!("policy set eu --placement {inside} --residency strict --durability local --yes");
     Operator(fixture.cluster.regions[0].endpoint()).run(&command).await;
     fixture.cluster.restart(2);
     wait::until("the regions outside to delete their copies and parts", WAIT_TIMEOUT, || async {
@@ -226,7 +226,7 @@ async fn operators_trash_cannot_fill_the_disk_of_another_region() {
     fixture.run("policy set routine --quota 12MiB --trash 7d").await;
     assert_eq!(fill_trash(&fixture, "routine/app", 8 * MIB, 200).await, None, "a small trash is harmless");
     let large = fixture.cluster.regions[0].name;
-    fixture.run(&format!("policy set near --quota 12MiB --trash 7d --placement {large} --durability local")).await;
+    fixture.run(&format!("policy set near --quota 12MiB --trash 7d --placement {large} --durability local --yes")).await;
     assert_eq!(fill_trash(&fixture, "near/app", 48 * MIB, 300).await, None, "this trash is not on the small disk");
     fixture.finish().await;
 }

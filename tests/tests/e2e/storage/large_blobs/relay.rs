@@ -44,7 +44,7 @@ async fn relay_obeys_placement_residency_pauses_and_bandwidth_limits() {
     fixture.cluster.await_ready().await;
     fixture.cluster.await_round_trips().await;
     // A replica that durability needs is exempt from the limit, and tokyo could be chosen for it.
-    fixture.run("policy set limited --durability local").await;
+    fixture.run("policy set limited --durability local --yes").await;
     let started = Instant::now();
     let received = bytes_into_tokyo(&fixture, "limited", 4).await;
     // A limit allows a burst. A push that waited for tokyo would have sent it the whole layer.

@@ -72,7 +72,7 @@ async fn check_content(testbed: &Testbed, history: &History) {
     let operator = Operator(cluster.regions[0].endpoint());
     journal.log("the load has stopped; waiting for retention and garbage collection");
     journal.guard("cache", check_cache(load)).await;
-    journal.guard("removal of the upstream", operator.run("upstream remove hub")).await;
+    journal.guard("removal of the upstream", operator.run("upstream remove hub --yes")).await;
     let tagged = find_tagged(load).await;
     journal.guard("tag lists", check_tag_lists(load, &tagged)).await;
     journal.guard("deleted images", check_deleted(load, &tagged)).await;

@@ -40,9 +40,9 @@ pub(crate) const CACHE_FLAGS: &str = "--ttl 2s --size 256KiB --unused 1min";
 pub(crate) fn limit_commands() -> [String; 3] {
     let retention = format!("pushed={}s,matching=v*,untagged=15s", TAG_LIFETIME.as_secs());
     [
-        format!("policy set team --trash 30s --retention {retention}"),
-        "events --keep-events 10000".to_owned(),
-        "audit --keep-records 10000".to_owned(),
+        format!("policy set team --trash 30s --retention {retention} --yes"),
+        "events --keep-events 10000 --yes".to_owned(),
+        "audit --keep-records 10000 --yes".to_owned(),
     ]
 }
 

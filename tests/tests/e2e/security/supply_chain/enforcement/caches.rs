@@ -84,7 +84,7 @@ async fn pull_gate_fetches_signatures_in_every_form() {
 async fn cached_platforms_are_scanned_before_they_are_served() {
     let (test, upstream) = start(1).await;
     let mut worker = Scanner::start(&test.cluster).await;
-    test.cli.run("gate set team --deny critical --allow-unscanned --pulls").await;
+    test.cli.run("gate set team --deny critical --allow-unscanned --pulls --yes").await;
     let (_, images) = publish(&upstream, "v1", 1).await;
     let [clean, critical] = images.map(|image| image.manifest.digest);
     assert_success(&test.get("v1").await);

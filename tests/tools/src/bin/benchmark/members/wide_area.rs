@@ -129,7 +129,7 @@ async fn count_copies(
     first_seed: u64,
 ) -> Result<Vec<f64>, String> {
     let operator = Operator(cluster.regions[LEADER].endpoint());
-    operator.try_run(&format!("policy set {durability} --durability {durability}")).await?;
+    operator.try_run(&format!("policy set {durability} --durability {durability} --yes")).await?;
     let repository = format!("{durability}/app");
     let far_members = clients_of(cluster, FAR);
     let mut copies = Vec::new();
