@@ -166,7 +166,8 @@ impl Regions {
 
     /// Keeps a repository in the first region, so that a pull elsewhere is cold.
     pub(crate) async fn keep_local(&self, repository: &str) -> Result<(), String> {
-        self.cli(0, &format!("policy set {repository} --durability local --placement {} --yes", self.member(0).name)).await
+        self.cli(0, &format!("policy set {repository} --durability local --placement {} --yes", self.member(0).name))
+            .await
     }
 
     /// Waits until a region has stored `count` blobs from the others.

@@ -53,7 +53,7 @@ pub fn may_have_risks(method: &str, request: &Bytes) -> bool {
         "SetPolicy" | "RollbackTag" | "RetagImage" | "RemoveReporter" | "RemoveSite" | "RequireLogin" => true,
         "SetSigner" | "SetGate" | "SetGateOverride" | "SetBlock" => true,
         "SetScanDatabase" | "SetScanExceptions" | "ImportScanExceptions" => true,
-        "AddUpstream" | "RemoveUpstream" | "StartImport" | "ChangeImport" | "AddMirror" => true,
+        "AddUpstream" | "RemoveUpstream" | "StartImport" | "ChangeImport" | "AddMirror" | "ChangeMirror" => true,
         _ => false,
     }
 }

@@ -183,10 +183,10 @@ def move_tokyo(internet):
 
 def rename(internet):
     resolver, old = resolvers["virginia"][0], delegation()
-    for command in f"dns set {TYPO}", "dns stop --yes":
+    for command in f"dns set {TYPO}", "dns stop":
         code, output = attempt("paris", f"echo no | script -qec 'cluster-cli {command}' /dev/null")
         assert code == 1 and "nothing was changed" in output, output
-    machines["paris"].shell(f"cluster-cli dns set {TYPO}")
+    machines["paris"].shell(f"cluster-cli dns set {TYPO} --yes")
     await_codes("certificate_invalid", "delegation_broken")
     assert attempt("paris", f"cluster-cli dns remove-name {NAME}")[0] == 4
     machines["paris"].shell("cluster-cli cert renew")

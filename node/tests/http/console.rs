@@ -70,6 +70,28 @@ async fn image_that_was_tagged_after_the_preview_is_not_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_rule_is_not_saved_if_it_deletes_more_than_its_preview() {
+    let fixture = Fixture::start().await;
+    fixture.operator.create("/users/ops", json!({ "password": PASSWORD })).await;
+    fixture.set_role("ops", "operate").await;
+    let operator = fixture.login("ops", PASSWORD);
+    push(&fixture.operator, "v1", 1).await;
+    push(&fixture.operator, "v2", 2).await;
+    let url = "/console/admin/policies/new";
+    let rule = [("prefix", "web"), ("retention", "rules"), ("keep_last", "1")];
+    let preview = operator.send(form(url, &rule)).await;
+    assert!(preview.text().contains("web/app:v1") && !preview.text().contains("web/app:v2"), "{}", preview.text());
+    push(&fixture.operator, "v3", 3).await;
+
+    let refusal = operator.send(confirmation(url, &preview, "web")).await;
+    assert!(refusal.status == 412 && refusal.text().contains("web/app:v2"), "{}", refusal.text());
+    assert!(!fixture.operator.get("/policies").await.to_string().contains("\"web\""));
+    assert_eq!(operator.send(confirmation(url, &refusal, "web")).await.status, 200);
+    assert_eq!(fixture.operator.get("/policies/web").await["retention"]["last"], 1);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entered_values_survive_an_error_and_a_step_back() {
     let fixture = Fixture::start().await;
     let user = fixture.add_user("web-dev", "pull", "web").await;

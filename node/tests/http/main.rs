@@ -10,6 +10,7 @@ mod anonymous_clients;
 mod blob_api;
 mod client;
 mod cluster;
+mod consent;
 mod console;
 mod corruption;
 mod event_reference;

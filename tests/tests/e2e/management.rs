@@ -4,6 +4,7 @@ pub(crate) mod apply_file;
 mod cli;
 mod cli_bench;
 mod cli_login;
+mod consent;
 mod console;
 mod console_admin;
 mod front_ends;

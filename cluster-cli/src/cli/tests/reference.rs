@@ -35,7 +35,7 @@ address](images.md#name-an-image). The prefix `/` means all repositories.
 | --- | --- |
 | 0 | Success |
 | 1 | Failure |
-| 2 | Usage error |
+| 2 | Usage error, or the change [needs consent](../operating/consent.md) and there is neither a terminal nor `--yes` |
 | 3 | Temporary failure; a retry may succeed. A change that timed out may still have taken effect. Also a revocation that is made, but has not reached every region |
 | 4 | Refused, because the operation would break a guarantee |
 | 141 | Standard output was closed, for example by `head` |

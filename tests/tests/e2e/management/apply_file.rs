@@ -60,7 +60,7 @@ async fn second_run_and_export_change_nothing_in_another_region() {
 async fn check_exits_with_5_until_drift_is_corrected() {
     let (cluster, operator, _receiver) = start(1, Options::default()).await;
     operator.run("policy set team --trash 1d --retention last=3 --placement paris --quota 1GB --yes").await;
-    for (flags, code) in [("--dry-run", 0), ("--check", 5), ("--check", 5), ("", 0), ("--check", 0)] {
+    for (flags, code) in [("--dry-run", 0), ("--check", 5), ("--check", 5), ("--yes", 0), ("--check", 0)] {
         report(&operator, "[[policy]]\nprefix = 'team'", flags, code).await;
     }
     cluster.finish().await;

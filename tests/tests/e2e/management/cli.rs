@@ -274,7 +274,7 @@ async fn exit_codes_and_messages_match_outcome() {
     assert_eq!((listing.status.code(), listing.stderr.as_slice()), (Some(141), &b""[..]));
 
     // A successful write exits with 0.
-    let (status, message) = code(&["policy", "set", "", "--durability", "local", "--endpoint", &peer(0)]);
+    let (status, message) = code(&["policy", "set", "", "--durability", "local", "--yes", "--endpoint", &peer(0)]);
     assert_eq!(status, 0, "{message}");
     cluster.finish().await;
 }
@@ -298,7 +298,7 @@ async fn policy_set_merges_fields_and_show_resolves_prefix() {
     let refused = set(&["--immutable-tags", "a/b"]);
     assert_eq!(refused.status.code(), Some(2), "{}", String::from_utf8_lossy(&refused.stderr));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("`a/b`"));
-    assert!(set(&["--immutable-tags", ""]).status.success());
+    assert!(set(&["--immutable-tags", "", "--yes"]).status.success());
     assert_eq!(policy_for("team/api"), ("team".into(), true.into(), Value::Array(Vec::new())));
     cluster.finish().await;
 }
@@ -425,7 +425,7 @@ async fn leave_waits_for_sole_replicas_to_be_copied() {
     let endpoint = cluster.regions[cluster.leader().await].endpoint();
     let name = cluster.regions[owner].name;
     let set_placement = |regions: &str| {
-        let set = cli(&["policy", "set", "team", "--placement", regions, "--endpoint", &endpoint]);
+        let set = cli(&["policy", "set", "team", "--placement", regions, "--yes", "--endpoint", &endpoint]);
         assert!(set.status.success(), "{}", String::from_utf8_lossy(&set.stderr));
     };
     set_placement(name);

@@ -145,7 +145,7 @@ async fn recursive_change_deletes_what_it_previewed_and_a_restore_warns() {
     let fixture = start().await;
     let command = "policy set team --retention last=2 --recursive";
     assert_eq!(lines(&preview(&fixture, command).await["details"])[3..], ["Delete team/releases:old"]);
-    fixture.cli.run(command).await;
+    fixture.cli.run(&format!("{command} --yes")).await;
     fixture.cli.run("gc run").await;
     let restore = preview(&fixture, "trash restore team/releases --since 0").await;
     assert_eq!(restore["tag_names"], json!(["old"]));
@@ -165,7 +165,7 @@ async fn eviction_preview_includes_the_latest_pulls_of_every_region() {
     }
     let command = "policy set ci --retention size=25KB";
     assert_eq!(preview(&fixture, command).await["deletions"][0]["tag"], "third");
-    fixture.cli.run(command).await;
+    fixture.cli.run(&format!("{command} --yes")).await;
     let remaining = wait::until("the eviction", WAIT_TIMEOUT, || async {
         let tags = fixture.cluster.at(0).tags("ci/app").await.unwrap();
         if tags.len() < 3 { Ok(tags) } else { Err(format!("{tags:?}")) }

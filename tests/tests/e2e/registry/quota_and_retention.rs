@@ -50,7 +50,7 @@ async fn quota_and_retention_apply_in_every_region() {
     let mount = HttpRequest::new(Method::POST, mounted).payload(Payload::Literal(Bytes::new()));
     cluster.at(2).expect(mount, StatusCode::CREATED).await.expect("two 50 kB blobs fit in the quota");
 
-    set(&["--quota", "none", "--retention", "last=2,matching=v*,untagged=1s"]);
+    set(&["--quota", "none", "--retention", "last=2,matching=v*,untagged=1s", "--yes"]);
     let registry = cluster.round_robin();
     for (image, tag) in images[1..].iter().zip(["a", "b", "c"]) {
         registry.push_image("team/app", tag, image).await.expect("the quota is removed");

@@ -120,7 +120,7 @@ async fn size_in_retention_deletes_what_the_dry_run_lists() {
     let set = "policy set ci --retention size=350kB,matching=v1";
     let preview = owner(&cluster).run(&format!("{set} --dry-run")).await;
     assert!(preview.contains("1 tag and 1 manifest would be deleted") && preview.contains("  v2  "), "{preview}");
-    owner(&cluster).run(set).await;
+    owner(&cluster).run(&format!("{set} --yes")).await;
     wait::until("the eviction", WAIT_TIMEOUT, || async {
         let tags = cluster.at(0).tags("ci/app").await.unwrap();
         if tags == ["v1", "v3"] { Ok(()) } else { Err(format!("{tags:?}")) }

@@ -251,7 +251,7 @@ async fn tag_that_a_pull_policy_hides_is_sent_unless_an_import_protects_it() {
     let status = setup.await_status(|status| !status["failed_images"][0].is_null()).await;
     assert_eq!(status["failed_images"][0]["reference"], "latest");
     setup.assert_pullable("team/app", "latest", &Image::new(1, &[100])).await;
-    setup.operator().run("import finish old --force").await;
+    setup.operator().run("import finish old --force --yes").await;
     setup.settle().await;
     setup.assert_pullable("team/app", "latest", &local).await;
     setup.cluster.finish().await;

@@ -256,7 +256,8 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
     operator.run("cert renew").await;
     await_new_certificate(&cluster, "tokyo.images.longshore.test", &pebble.root, &mut seen).await;
     server_certificate(cluster.regions[1].http, NAME, &pebble.root).await.expect("the former name is still covered");
-    let (_, warning) = operator.exit_code_and_errors(&format!("cert set --chain-file {chain} --key-file {key} --yes")).await;
+    let (_, warning) =
+        operator.exit_code_and_errors(&format!("cert set --chain-file {chain} --key-file {key} --yes")).await;
     assert!(warning.contains("does not cover images.longshore.test"), "{warning}");
     cluster.finish().await;
 }

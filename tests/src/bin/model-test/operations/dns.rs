@@ -23,7 +23,8 @@ pub(super) async fn rename(world: &mut World) -> Step {
     require(zone.is_some())?;
     let zone = zone.unwrap_or_default();
     if !zone.has_other_name {
-        return change(world, &format!("dns set {} --yes", Zone::OTHER_NAME), Zone { has_other_name: true, ..zone }).await;
+        return change(world, &format!("dns set {} --yes", Zone::OTHER_NAME), Zone { has_other_name: true, ..zone })
+            .await;
     }
     change(world, &format!("dns set {} --yes", Zone::NAME), zone.clone()).await?;
     let remove = format!("dns remove-name {} --force", Zone::OTHER_NAME);

@@ -85,7 +85,7 @@ async fn set(world: &mut World, settings: &[(&'static str, &str)]) -> Step {
 
 pub(super) async fn change(world: &mut World, command: &str, update: impl FnOnce(&mut Policies)) -> Step {
     let preview = preview(world, command).await?;
-    if !world.command(command).await?.is_ok() {
+    if !world.command(&format!("{command} --yes")).await?.is_ok() {
         return Ok(());
     }
     let before = world.model.metadata.policies.clone();

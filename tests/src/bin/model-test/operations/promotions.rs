@@ -26,7 +26,7 @@ pub(super) async fn promote(world: &mut World) -> Step {
     world.model.uploads.extend(parts.map(|part| (target.repository, part.digest().to_owned())));
     let signatures = missing_signatures(world, source.repository, &artifact, target.repository);
 
-    let output = world.attempt(&format!("tags copy {source} {target}")).await;
+    let output = world.attempt(&format!("tags copy {source} {target} --yes")).await;
     let step = world.model.step;
     if output.is_ok() {
         if is_immutable {

@@ -136,7 +136,9 @@ pub(super) async fn abandon(world: &mut World) -> Step {
     let broken = break_off(world, &registry, &layer).await?;
     world.expect(Rule::Ownership, "every copy of an upload appears in `uploads list`", check_copies_are_listed).await;
     if world.one_in(2) {
-        world.command(&format!("policy set scratch --placement {} --residency strict --yes", world.region(origin))).await?;
+        world
+            .command(&format!("policy set scratch --placement {} --residency strict --yes", world.region(origin)))
+            .await?;
     } else {
         broken.cancel().await.map_err(inconclusive)?;
     }

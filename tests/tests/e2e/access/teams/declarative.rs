@@ -149,7 +149,7 @@ async fn file_manages_upstreams_and_mirrors_with_their_passwords() {
     assert!(!rotated.to_string().contains("s3cret") && !operator.run("apply --export").await.contains("s3cret"));
     operator.run("upstream warm hub/app:v1").await;
 
-    let pruned = report(&operator, "upstream = []\nmirror = []", "--prune", 0).await;
+    let pruned = report(&operator, "upstream = []\nmirror = []", "--prune --yes", 0).await;
     assert_eq!(pruned["preview"]["deletions"][0]["repository"], "hub/app", "{pruned}");
     for command in ["upstream list", "mirror list"] {
         assert_eq!(operator.json(command).await, Ok(Vec::<Value>::new()));

@@ -69,7 +69,8 @@ fn confirmation(preview: &str, typed_name: &str) -> Option<String> {
         let value = preview.split_once(&format!("name=\"{name}\" value=\""))?.1.split('"').next()?;
         Some(value.replace('%', "%25").replace("&amp;", "%26"))
     };
-    let seen = format!("_values={}&_version={}&_consent={}", hidden("_values")?, hidden("_version")?, hidden("_consent")?);
+    let seen =
+        format!("_values={}&_version={}&_consent={}", hidden("_values")?, hidden("_version")?, hidden("_consent")?);
     Some(format!("_step=apply&{seen}&_confirm={typed_name}"))
 }
 

@@ -31,8 +31,10 @@ impl Site {
             hub: SourceRegistry::start().await,
             exports,
         };
-        site.cli("policy set team --trash 7d --immutable-tags 'v*' --quota 20KB --retention last=9 --durability 2 --yes")
-            .await;
+        site.cli(
+            "policy set team --trash 7d --immutable-tags 'v*' --quota 20KB --retention last=9 --durability 2 --yes",
+        )
+        .await;
         site.cli("policy set us --placement virginia").await;
         site.cli("robot create ci").await;
         site.hub.push_index("base", "v1", &[&image(20), &image(21)]).await;

@@ -98,7 +98,7 @@ async fn result_states_what_is_in_effect() {
         lead.run(line).await;
     }
     for (line, warning) in [
-        ("gate remove payments", "the operators' gate for `payments` still applies"),
+        ("gate remove payments --yes", "the operators' gate for `payments` still applies"),
         ("revoke web payments/api", "through the grant to @payments/devs on payments"),
         ("group remove payments/devs web", "revokes its 1 grant"),
     ] {

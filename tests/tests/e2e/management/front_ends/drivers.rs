@@ -185,7 +185,14 @@ impl Site {
                 } else {
                     (self.fill(case, &case.file), "")
                 };
-                let (code, output) = apply(&self.fixture.cli, &file, &format!("{prune} {flag}")).await;
+                let mut result = apply(&self.fixture.cli, &file, &format!("{prune} {flag}")).await;
+                // A file needs consent only where the API's plan has a risk.
+                if result.0 == 2 && result.1.contains("--yes") {
+                    let plan = self.api(case, true).await.1;
+                    assert!(plan["risks"][0].is_object(), "{}\n{plan}", result.1);
+                    result = apply(&self.fixture.cli, &file, &format!("{prune} --yes")).await;
+                }
+                let (code, output) = result;
                 (code == 0, output)
             }
         };

@@ -54,14 +54,17 @@ async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
     let tag = fixture.operator.get("/repositories/staging/tags/v1").await;
     fixture.cli.run("signer create ci --issuer https://ci.test --identity ci@example.com").await;
     fixture.operator.create("/gates/gated", json!({ "tags": ["new"], "signed_by": ["ci"] })).await;
-    fixture.cli.run(&format!("gate override gated@{} --ttl 1d --reason test --yes", tag["digest"].as_str().unwrap())).await;
+    fixture
+        .cli
+        .run(&format!("gate override gated@{} --ttl 1d --reason test --yes", tag["digest"].as_str().unwrap()))
+        .await;
     for (driver, target, rule) in [
         (Driver::Cli, "sized", "size=25KB"),
         (Driver::Api, "counted", "last=2"),
         (Driver::Console, "gated", "size=25KB"),
     ] {
         let case = Case {
-            cli: format!("tags copy staging:v1 {target}:new"),
+            cli: format!("tags copy staging:v1 {target}:new --yes"),
             api: format!(
                 "POST /repositories/staging/images/v1/retag {}",
                 json!({ "target_repository": target, "tag": "new" })
@@ -74,7 +77,7 @@ async fn copy_and_rollback_name_exactly_the_images_that_are_deleted() {
     push(fixture, "back", "new", 3).await;
     fixture.operator.call(200, "DELETE /repositories/back/tags/new", Value::Null).await;
     let case = Case {
-        cli: "tags rollback back:new".to_owned(),
+        cli: "tags rollback back:new --yes".to_owned(),
         api: "POST /repositories/back/tags/new/rollback {}".to_owned(),
         form: "tag/rollback?repository=back&tag=new".to_owned(),
         ..Case::default()
@@ -90,7 +93,9 @@ async fn preview_of_a_copy_names_no_hidden_repository() {
     for (seed, repository) in [(1, "shared/hidden"), (2, "shared/own"), (3, "staging")] {
         push(&fixture, repository, "v1", seed).await;
     }
-    for command in ["grant ci pull staging", "grant ci push shared/own", "policy set shared --retention size=25KB --yes"] {
+    for command in
+        ["grant ci pull staging", "grant ci push shared/own", "policy set shared --retention size=25KB --yes"]
+    {
         fixture.cli.run(command).await;
     }
     let line = "POST /repositories/staging/images/v1/retag?dry_run=true";

@@ -201,7 +201,7 @@ async fn check_settings_file(site: &Site) {
     let exported = cli.run("apply --export").await;
     let nothing = "signer = []\ngate = []\nscan_database = []\nscan_exception = []";
     for (file, changes) in [(exported.as_str(), 0), (nothing, 8), (exported.as_str(), 8)] {
-        let applied = report(cli, file, "--prune", 0).await;
+        let applied = report(cli, file, "--prune --yes", 0).await;
         assert_eq!(applied["changes"].as_array().map(Vec::len), Some(changes), "{applied}");
     }
     assert_eq!(cli.run("apply --export").await, exported);

@@ -226,7 +226,9 @@ async fn operators_trash_cannot_fill_the_disk_of_another_region() {
     fixture.run("policy set routine --quota 12MiB --trash 7d").await;
     assert_eq!(fill_trash(&fixture, "routine/app", 8 * MIB, 200).await, None, "a small trash is harmless");
     let large = fixture.cluster.regions[0].name;
-    fixture.run(&format!("policy set near --quota 12MiB --trash 7d --placement {large} --durability local --yes")).await;
+    fixture
+        .run(&format!("policy set near --quota 12MiB --trash 7d --placement {large} --durability local --yes"))
+        .await;
     assert_eq!(fill_trash(&fixture, "near/app", 48 * MIB, 300).await, None, "this trash is not on the small disk");
     fixture.finish().await;
 }

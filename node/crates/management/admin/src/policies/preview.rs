@@ -170,7 +170,6 @@ pub(crate) async fn of_retag(
 
 /// A shared size limit can reach repositories that the caller may not see.
 fn describe_visible(context: &Context, mut findings: Findings, is_shared: bool) -> PreviewChangeResponse {
-    findings.keeps_rules = true;
     findings.retain_repositories(|repository| context.visibility().covers(repository));
     let warning = "a size limit that is shared with other repositories may also delete images there";
     findings.warnings.extend(is_shared.then(|| warning.to_owned()));

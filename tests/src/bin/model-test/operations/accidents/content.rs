@@ -32,7 +32,7 @@ pub(super) async fn lose_blobs(world: &mut World, member: usize) -> Step {
 
 async fn set_trash(world: &mut World, period: &str) -> Step {
     let prefix = repository(world);
-    let command = format!("policy set {prefix} --trash {period} --yes");
+    let command = format!("policy set {prefix} --trash {period}");
     policy::change(world, &command, |policies| policies.set(prefix, "trash", period)).await?;
     let is_set = world.model.metadata.policies.value(prefix, "trash") == Some(period);
     if is_set { Ok(()) } else { Err(Stop::Inconclusive(format!("`{command}` was refused"))) }

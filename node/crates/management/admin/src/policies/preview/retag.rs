@@ -11,6 +11,7 @@ use crate::error::Error;
 /// Finds nothing for a change that would be refused, which reports that itself.
 pub(super) fn preview(view: &View, request: &registry::retag::Request) -> Result<Findings, Error> {
     let mut findings = Findings::new(view);
+    findings.adds_images = true;
     let rules = view.deletion_rules(request.target.as_str())?;
     if rules.size_limits.is_empty() && rules.retention.retention == Retention::default() {
         return Ok(findings);

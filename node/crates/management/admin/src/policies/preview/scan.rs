@@ -20,8 +20,8 @@ pub(super) struct Findings {
     pub(super) warnings: Vec<String>,
     /// Beside those that follow from `deletions` and `unprotected`.
     pub(super) risks: Vec<Risk>,
-    /// The change is to images, and leaves the rules as they are. What they delete later then needs no new consent.
-    pub(super) keeps_rules: bool,
+    /// The change tags or restores images. As after a push, what rules delete later then needs no consent.
+    pub(super) adds_images: bool,
     /// False if the change cannot affect what rules delete.
     pub(super) has_forecast: bool,
     pub(super) deletions: Vec<PlannedDeletion>,

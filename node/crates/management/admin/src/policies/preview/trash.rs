@@ -13,6 +13,7 @@ use super::scan::{Findings, outermost};
 /// Applies the changes in order. Repositories that each fit into a shared size limit or quota may not fit together.
 pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, Error> {
     let mut findings = Findings::new(view);
+    findings.adds_images = !changes.iter().any(|change| matches!(change, TrashChange::DeleteTags { .. }));
     let mut changed: Option<View> = None;
     let mut prefixes = BTreeSet::new();
     // A single change reports its own refusal.

@@ -33,7 +33,7 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         warnings.push(text);
     }
     for (text, group) in deletion_warnings(&deletions) {
-        risks.extend(deletion_risk(&text, &group, findings.keeps_rules));
+        risks.extend(deletion_risk(&text, &group, findings.adds_images));
         warnings.push(text);
     }
     warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));
@@ -64,11 +64,11 @@ fn list(names: &[String]) -> String {
 
 /// Consent to a due deletion covers that image. Consent to a later one covers its repository, because the rule will
 /// also apply to what is pushed there next.
-fn deletion_risk(text: &str, group: &[&PlannedDeletion], keeps_rules: bool) -> Option<Risk> {
+fn deletion_risk(text: &str, group: &[&PlannedDeletion], adds_images: bool) -> Option<Risk> {
     let item = |deletion: &&PlannedDeletion| match deletion {
         PlannedDeletion { outcome, .. } if outcome == "refetched" => None,
         PlannedDeletion { due: true, digest, outcome, .. } => Some(format!("{} {digest} {outcome}", deletion.image())),
-        PlannedDeletion { repository, outcome, .. } => (!keeps_rules).then(|| format!("{repository} {outcome}")),
+        PlannedDeletion { repository, outcome, .. } => (!adds_images).then(|| format!("{repository} {outcome}")),
     };
     Some(RiskKind::DeletesImages.of_each(text, group.iter().filter_map(item))).filter(|risk| !risk.keys.is_empty())
 }

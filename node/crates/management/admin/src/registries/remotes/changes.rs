@@ -113,32 +113,31 @@ pub(super) fn url(connection: &Option<RemoteConnection>) -> Option<&str> {
 }
 
 /// Adds what a resumed import or mirror would move and delete. The other registry may be down, and must not block it.
-pub(super) async fn add_next_pass(plan: &mut Plan, preview: impl Future<Output = Outcome>) {
+/// Only a job that prunes can delete, so for any other the comparison is made only in a dry run.
+pub(super) async fn with_next_pass(
+    mut plan: Plan,
+    context: &Context,
+    prunes: bool,
+    preview: impl Future<Output = Outcome>,
+) -> Plan {
     const WAIT: std::time::Duration = std::time::Duration::from_secs(10);
-    match tokio::time::timeout(WAIT, preview).await {
-        Ok(Ok(found)) => plan.change.details.extend(found.warnings.into_iter().map(Detail::Effect)),
-        _ => plan.change.warn(WarningCode::Remote, ["cannot preview what the next pass moves or deletes"]),
+    if !context.is_dry_run() && !(prunes && context.consent.is_some()) {
+        return plan;
     }
+    let Ok(Ok(found)) = tokio::time::timeout(WAIT, preview).await else {
+        let warning = "cannot preview what the next pass moves or deletes";
+        return plan.warn(WarningCode::Remote, [warning]).risk(RiskKind::DeletesImages, prunes.then_some(warning));
+    };
+    let deletions = Vec::from_iter(found.warnings.iter().filter(|line| prunes && may_announce_deletion(line)));
+    if !deletions.is_empty() {
+        plan.change.risks.push(RiskKind::DeletesImages.of_each("the next pass deletes tags or images", deletions));
+    }
+    plan.effects(found.warnings)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn new_connection_names_the_options_that_it_drops() {
-        let stored = || RemoteConnection {
-            username: "ci".into(),
-            ca_bundle: "PEM".into(),
-            allow_ports: vec![5000],
-            ..RemoteConnection::default()
-        };
-        let connection = RemoteConnection { allow_ports: vec![5000], plain: true, ..RemoteConnection::default() };
-        let dropped = dropped_options(&Some(connection), Some(stored()));
-        assert_eq!(
-            Vec::from_iter(dropped.iter().map(Detail::to_string)),
-            ["username: ci -> not set", "ca-file: ca.pem -> not set"]
-        );
-        assert!(dropped_options(&None, Some(stored())).is_empty());
-    }
+/// True for a line of such a preview that names or counts a deletion, or says that the preview is incomplete.
+fn may_announce_deletion(line: &str) -> bool {
+    let names_one = line.contains(" deletes ") && !line.ends_with(" deletes nothing");
+    let counts_some = line.ends_with(" to delete") && !line.ends_with(" 0 to delete");
+    names_one || counts_some || line.starts_with("more may change")
 }

@@ -4,10 +4,11 @@ use boxed::boxed;
 use domain::Role;
 use domain::units::exact_duration;
 use state::Resource;
+use state::access::{covers, is_anonymous_grantee};
 use state::rows::RemoteKind::Import;
 
 use super::allowlist;
-use super::changes::{add_next_pass, check_address, explain, put, report, unknown, url, with_preview};
+use super::changes::{check_address, explain, put, report, unknown, url, with_next_pass, with_preview};
 use crate::runner::{RiskKind, non_empty};
 use crate::types::change_import_request::Change;
 use crate::types::{
@@ -72,6 +73,17 @@ fn describe_losses(
     Ok(losses)
 }
 
+/// Images that need a login at their source may need none here. A mapping can lead anywhere.
+fn describe_exposure(context: &Context, given: Option<&RemoteConnection>, settings: &ImportSettings) -> Option<String> {
+    let has_login = given.is_some_and(|given| !given.username.is_empty() || !given.credential_helper.is_empty());
+    let prefix = settings.prefix.trim_end_matches('/');
+    let mut grants = context.access().grants().into_iter();
+    let is_open = |on: &str| covers(on, prefix) || covers(prefix, on) || !settings.map.is_empty();
+    let (on, to, _) = grants.find(|(on, to, grant)| is_anonymous_grantee(to) && grant.actions.pull && is_open(on))?;
+    let scope = policy::describe_prefix(on);
+    has_login.then(|| format!("the import logs in at its source, but {to} may pull from {scope} without a login"))
+}
+
 /// GitLab's API also receives the password, so changing its URL counts as a new address.
 fn authorize_import(context: &Context, request: &StartImportRequest) -> Result<(), Error> {
     let gitlab_api = request.settings.as_ref().map_or("", |settings| &settings.gitlab_api);
@@ -117,7 +129,8 @@ impl Mutation for StartImportRequest {
         let settings = options(&new);
         let plan =
             put(context, (Import, &self.name), command, &self.connection, &settings, before.as_ref().map(options));
-        Ok(plan.risk(RiskKind::DeletesImages, losses))
+        let exposure = describe_exposure(context, self.connection.as_ref(), &new);
+        Ok(plan.risk(RiskKind::DeletesImages, losses).risk(RiskKind::OpensAccess, exposure))
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
@@ -169,15 +182,17 @@ impl Mutation for ChangeImportRequest {
         let subject = format!("{what}the import {name}");
         let plan = Plan::new(action, &subject, command)
             .unchanged_if(*change == Change::Pause(before.state == "paused"), &subject);
+        if *change == Change::Pause(false) {
+            let prunes = before.settings.is_some_and(|settings| settings.prune);
+            let request = Self { name: name.clone(), change: Some(Change::PreviewResume(true)) };
+            let preview = Box::pin(context.services().imports.change(context.viewer().origin(""), request));
+            return Ok(with_next_pass(plan, context, prunes, preview).await);
+        }
         let end_import = matches!(change, Change::Finish(_) | Change::Cancel(true)).then(|| name.clone());
         Ok(with_preview(plan, context, PreviewChangeRequest { end_import, ..Default::default() }).await)
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
-        if write.is_dry_run() && self.change == Some(Change::Pause(false)) {
-            let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
-            add_next_pass(plan, write.services().imports.change(write.origin(), preview)).await;
-        }
         report(plan, write, "import", write.services().imports.change(write.origin(), self.clone()).await)
     }
 }

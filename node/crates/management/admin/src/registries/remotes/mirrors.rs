@@ -4,7 +4,7 @@ use boxed::boxed;
 use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
-use super::changes::{add_next_pass, check_address, put, report, unknown, url};
+use super::changes::{check_address, put, report, unknown, url, with_next_pass};
 use crate::runner::{RiskKind, non_empty};
 use crate::syntax::describe_prefix;
 use crate::types::change_mirror_request::Change;
@@ -74,14 +74,17 @@ impl Mutation for ChangeMirrorRequest {
         };
         let subject = format!("{what}the mirror {}", self.name);
         let plan = Plan::new(action, &subject, CliCommand::new("mirror").flag(command).arg(&self.name));
-        Ok(plan.unchanged_if(self.change == Some(Change::Pause(before.state == "paused")), &subject))
+        let plan = plan.unchanged_if(self.change == Some(Change::Pause(before.state == "paused")), &subject);
+        if self.change != Some(Change::Pause(false)) {
+            return Ok(plan);
+        }
+        let prunes = before.state == "paused" && before.settings.is_some_and(|settings| settings.deletes);
+        let request = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
+        let preview = Box::pin(context.services().mirrors.change(context.viewer().origin(""), request));
+        Ok(with_next_pass(plan, context, prunes, preview).await)
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
-        if write.is_dry_run() && self.change == Some(Change::Pause(false)) {
-            let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
-            add_next_pass(plan, write.services().mirrors.change(write.origin(), preview)).await;
-        }
         report(plan, write, "mirror", write.services().mirrors.change(write.origin(), self.clone()).await)
     }
 }
