@@ -210,7 +210,6 @@ mod tests {
     use super::*;
     use crate::cluster::tests::{cluster, cluster_with_siblings};
     use crate::commands::members::tests::new_member;
-    use crate::failure::Exit;
 
     #[test]
     fn replacing_running_node_needs_confirmation() {
@@ -229,6 +228,6 @@ mod tests {
     fn replacing_the_node_of_a_sibling_names_that_member() {
         let check = |member| check_replacement(&cluster_with_siblings(), &new_member("paris", member), 4);
         assert!(check(None).unwrap_err().hint.ends_with("--member paris-2"));
-        assert_eq!(check(Some("paris-2")), Ok(()));
+        assert_eq!(check(Some("paris-2")), Ok(None));
     }
 }

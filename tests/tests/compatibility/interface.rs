@@ -137,6 +137,10 @@ pub(crate) async fn assert_same_interface(cluster: &Cluster, unpacked: &Path) {
         wait::until("the API's response", WAIT_TIMEOUT, || exchange.replay(&registry)).await;
     }
     for (command, old) in &interface.fields {
+        // The changelog has the upgrade step for these.
+        let needs_consent = ["scan exception create ", "site remove "].iter().any(|start| command.starts_with(start));
+        let command =
+            &if needs_consent && !command.ends_with("--yes") { format!("{command} --yes") } else { command.clone() };
         wait::until(&format!("the fields of `{command}`"), WAIT_TIMEOUT, || async {
             has_fields(&cli_json(cluster, unpacked, command), old)
         })

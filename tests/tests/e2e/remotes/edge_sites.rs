@@ -143,7 +143,7 @@ async fn site_follows_the_feed_and_reports_its_progress() {
         cli(&fleet.central).run(&format!("repo delete {repository} --yes")).await;
     }
     cli(&fleet.site).run("import start central --replace --follow --prune --prune-max 30 --yes").await;
-    cli(&fleet.site).run("import resume central").await;
+    cli(&fleet.site).run("import resume central --yes").await;
     fleet.await_listed("state", json!("failing")).await;
     let status = fleet.await_status("/state", json!("failing")).await;
     assert!(status["last_error"].to_string().contains("--prune-max"), "{status}");

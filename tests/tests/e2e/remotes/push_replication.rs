@@ -138,7 +138,7 @@ async fn converges_after_event_gap() {
     for seed in 3..15 {
         setup.push("other", "latest", seed).await;
     }
-    setup.operator().run("mirror resume team").await;
+    setup.operator().run("mirror resume team --yes").await;
     setup.settle().await;
     assert_eq!(setup.target.tags("team/app").await, ["kept", "new", "theirs"]);
     assert_eq!(setup.target.digest("team/old", "v1").await, None);

@@ -166,7 +166,7 @@ pub(super) async fn change_source(world: &mut World) -> Step {
 pub(super) async fn sync_import(world: &mut World) -> Step {
     require(has_working(world, JobKind::Import))?;
     mark_resumed(world, JobKind::Import);
-    world.attempt("import resume old").await;
+    world.attempt("import resume old --yes").await;
     if attempt_briefly(world, "import sync old --wait").await && world.model.metadata.jobs[&JobKind::Import].deletes {
         replace_nightly_image(world).await;
     }

@@ -128,7 +128,7 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     drill.cluster.stop(0).await;
     drill.start(0).await;
     drill.await_status("cluster-cli status --json", "restore_drill").await;
-    drill.run("owner", "cluster-cli mirror resume team && cluster-cli import resume vendor").await;
+    drill.run("owner", "cluster-cli mirror resume team --yes && cluster-cli import resume vendor --yes").await;
     drill
         .cluster
         .at(0)

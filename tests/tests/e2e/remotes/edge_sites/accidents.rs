@@ -74,7 +74,7 @@ async fn reverted_centre_that_has_passed_its_old_revision_only_adds_tags_until_r
     fleet.await_image("prod", &new).await;
     fleet.await_image("lost", &lost).await;
 
-    cli(&fleet.site).run("import resume central").await;
+    cli(&fleet.site).run("import resume central --yes").await;
     fleet.await_image("prod", &old).await;
     fleet.await_gone(&lost).await;
     fleet.await_status("/state", json!("following")).await;
@@ -160,7 +160,7 @@ async fn single_deletions_share_a_budget_that_survives_a_crash() {
     fleet.await_image("b", &second).await;
     fleet.await_image(digest, &signature).await;
 
-    cli(&fleet.site).run("import resume central").await;
+    cli(&fleet.site).run("import resume central --yes").await;
     fleet.await_gone(&second).await;
     fleet.finish().await;
 }

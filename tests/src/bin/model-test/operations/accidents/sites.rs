@@ -73,7 +73,7 @@ async fn check_site_after_rollback(world: &mut World, centre: usize, newer: &[Ca
     world.expect(Rule::OldState, "a site says that its centre has gone backwards", status).await;
     let claim = "a site keeps what its centre has forgotten";
     world.expect(Rule::OldState, claim, async |world| pull_at_site(world, newer).await).await;
-    world.testbed.cli(site, "import resume central").await;
+    world.testbed.cli(site, "import resume central --yes").await;
     world.expect(Rule::OldState, "a site misses no later tag", async |world| pull_at_site(world, &later).await).await;
     world.testbed.release_spare();
     Ok(())
