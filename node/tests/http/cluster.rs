@@ -184,6 +184,7 @@ impl TestCluster {
             schema1: None,
             strict_residency: None,
             scan: None,
+            expire: None,
             inherit: Default::default(),
         });
         self.nodes[0].metadata.propose(Origin::new("test"), command).await.unwrap();

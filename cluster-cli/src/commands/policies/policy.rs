@@ -7,9 +7,9 @@ pub(crate) mod rpc;
 use domain::RepositoryName;
 use domain::units::{exact_size, parse_size};
 use itertools::Itertools as _;
-use policy::{EVERYWHERE, PolicySettings, Setting};
+use policy::{EVERYWHERE, ExpiryRule, PolicySettings, Setting};
 use proto::admin::{
-    Policy, PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest,
+    self, Policy, PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest,
     ShowPoliciesResponse, SurveyPolicyRequest, TeamPolicy,
 };
 use serde_json::json;
@@ -34,6 +34,8 @@ pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
 
 async fn set(options: PolicySet) -> Result<(), Failure> {
     let PolicySet { prefix, recursive, review, common, .. } = options;
+    let expire = options.expire.as_deref().map(ExpiryRule::parse_list).transpose();
+    let hint = "for example: --expire 'pr-*=7d' --expire 'main-*=90d'";
     let named = PolicySettings {
         durability: options.durability.map(|durability| durability.to_string()),
         sparse: options.sparse.map(|rule| rule == Admission::Accept),
@@ -44,6 +46,7 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
         strict_residency: options.residency.map(|mode| mode.eq_ignore_ascii_case("strict")),
         quota: options.quota,
         retention: options.retention,
+        expire: expire.map_err(|reason| Failure::usage(format!("--expire: {reason}"), hint))?,
         trash_ms: options.trash,
         scan: options.scan.map(|mode| mode.eq_ignore_ascii_case("on")),
         gc_grace_ms: options.gc_grace,
@@ -158,6 +161,7 @@ fn describe_result(change: &SetPolicyRequest, preview: &PreviewChangeResponse) -
     result.trash_ms = change.trash_ms.and(effective.trash_ms);
     result.retention = result.retention.and(effective.retention.clone());
     result.immutable_tags.iter_mut().for_each(|list| list.globs.clone_from(&effective.immutable_tags));
+    result.expire.iter_mut().for_each(|list| list.rules.clone_from(&effective.expire));
     match describe_change(&result) {
         actual if actual == asked => asked,
         actual => format!("{actual} (other policies or gates decide this too)"),
@@ -182,16 +186,20 @@ fn describe_change(change: &SetPolicyRequest) -> String {
     });
     let quota = quota.as_ref().map(describe_quota);
     let retention = retention.as_ref().map(describe_retention);
+    let expire = change.expire.as_ref().map(|list| describe_expiry(&list.rules));
     let trash = change.trash_ms.map(describe_trash);
     let inherit = (!change.inherit.is_empty()).then(|| format!("inherited {}", change.inherit.join(" and ")));
     let schema1 = change.schema1.map(describe_schema1);
     let residency =
         PolicySettings::from_request(change).text(Setting::Residency).map(|mode| format!("residency {mode}"));
     let scan = change.scan.map(describe_scanning);
-    [durability, sparse, schema1, immutable, grace, placement, residency, quota, retention, trash, scan, inherit]
-        .into_iter()
-        .flatten()
-        .join(", ")
+    [
+        durability, sparse, schema1, immutable, grace, placement, residency, quota, retention, expire, trash, scan,
+        inherit,
+    ]
+    .into_iter()
+    .flatten()
+    .join(", ")
 }
 
 fn describe_schema1(accepts: bool) -> String {
@@ -270,6 +278,23 @@ fn describe_retention(retention: &Retention) -> String {
     [tags, untagged, size].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
+fn describe_expiry(rules: &[admin::ExpiryRule]) -> String {
+    let describe = |rule: &admin::ExpiryRule| format!("`{}` after {}", rule.pattern, units::duration_ms(rule.age_ms));
+    if rules.is_empty() {
+        return "no tags expire".to_owned();
+    }
+    format!("expire unused tags: {}", rules.iter().map(describe).join(", "))
+}
+
+/// Renders expiry rules. Returns an empty string if there are none.
+fn expiry_table(policies: &[Policy], colour: bool) -> String {
+    let row = |policy: &Policy| {
+        let source = policy.sources.get(&Setting::Expire.key())?;
+        Some(vec![describe_prefix(source).into(), describe_expiry(&policy.expire.as_ref()?.rules).into()])
+    };
+    table::section(&["EXPIRY", ""], policies.iter().filter_map(row), colour)
+}
+
 /// Renders quotas and their usage. Returns an empty string if there are no quotas.
 fn quotas_table(policies: &[Policy], colour: bool) -> String {
     let usage_cell = |used: String, allowed: Option<String>| match allowed {
@@ -304,19 +329,23 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
 
 /// Renders what teams have set in addition. Returns an empty string if they have set nothing.
 fn teams_table(list: &ShowPoliciesResponse, colour: bool) -> String {
-    let row = |TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan }: &TeamPolicy| {
+    let row = |TeamPolicy { prefix, immutable_tags, trash_ms, retention, expire, scan }: &TeamPolicy| {
+        let expire = (!expire.is_empty()).then(|| describe_expiry(expire));
         let scan = scan.then(|| describe_scanning(true));
         let immutable = (!immutable_tags.is_empty()).then(|| format!("immutable tags {}", immutable_tags.join(" ")));
-        let settings = [immutable, trash_ms.map(describe_trash), retention.as_ref().map(describe_retention), scan];
+        let settings =
+            [immutable, trash_ms.map(describe_trash), retention.as_ref().map(describe_retention), expire, scan];
         vec![describe_prefix(prefix).into(), settings.into_iter().flatten().join("; ").into()]
     };
     table::section(&["SET BY TEAMS", ""], group_teams(list).into_values().flatten().map(row), colour)
 }
 
-fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }: &TeamPolicy, colour: bool) -> String {
+fn effective_table(effective: &TeamPolicy, colour: bool) -> String {
+    let TeamPolicy { immutable_tags, trash_ms, retention, expire, scan, .. } = effective;
     let immutable = if immutable_tags.is_empty() { units::DASH.to_owned() } else { immutable_tags.join(" ") };
     let mut rows = vec![("immutable tags", immutable), ("trash", describe_trash(trash_ms.unwrap_or(0)))];
     rows.extend(retention.iter().map(|retention| ("retention", describe_retention(retention))));
+    rows.extend((!expire.is_empty()).then(|| ("expiry", describe_expiry(expire))));
     rows.push(("scanning", describe_scanning(*scan)));
     let rows = rows.into_iter().map(|(setting, value)| vec![Cell::from(setting), Cell::from(value)]);
     table::section(&["IN EFFECT", ""], rows, colour)
@@ -331,6 +360,7 @@ fn render(list: &ShowPoliciesResponse, with_sources: bool, colour: bool) -> Stri
     let ShowPoliciesResponse { policies, effective, moving, next_retention_ms, .. } = list;
     let mut page =
         policies_table(policies, colour) + &quotas_table(policies, colour) + &retentions_table(policies, colour);
+    page += &expiry_table(policies, colour);
     page += &switch_table(policies, "SCHEMA 1", |policy| policy.schema1, describe_schema1, colour);
     page += &switch_table(policies, "SCANNING", |policy| policy.scan, describe_scanning, colour);
     page += &trash_table(list, with_sources, colour);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use itertools::Itertools as _;
-use proto::admin::{PreviewChangeRequest, PreviewChangeResponse, Risk};
+use proto::admin::{PreviewChangeRequest, PreviewChangeResponse, Risk, SetPolicyRequest, ShowPoliciesRequest};
 
 use crate::client::{CallOptions, consent};
 use crate::output::{errln, out, print_json, units, warn};
-use crate::{Client, CommonArgs, Endpoints, Failure};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ};
 
 const PREVIEW: CallOptions = CallOptions { deadline: Duration::from_secs(60), is_write: false };
 
@@ -67,6 +67,7 @@ pub(crate) async fn fetch(
     endpoints: &Endpoints,
     request: &PreviewChangeRequest,
 ) -> Result<PreviewChangeResponse, Failure> {
+    check_expiry_support(endpoints, &request.policies).await?;
     endpoints.call(PREVIEW, request, Client::preview_change).await
 }
 
@@ -79,4 +80,16 @@ pub(crate) fn risks(preview: &PreviewChangeResponse) -> Vec<Risk> {
 pub(crate) async fn confirm_again(endpoints: &Endpoints, request: &PreviewChangeRequest) -> Result<(), Failure> {
     while consent::obtain(&risks(&fetch(endpoints, request).await?))? {}
     Ok(())
+}
+
+/// Refuses expiry rules that the node would ignore without an error.
+async fn check_expiry_support(endpoints: &Endpoints, requests: &[SetPolicyRequest]) -> Result<(), Failure> {
+    if requests.iter().all(|request| request.expire.is_none()) {
+        return Ok(());
+    }
+    let first_page = ShowPoliciesRequest { repository: String::new(), from: Some(String::new()) };
+    if endpoints.call(READ, &first_page, Client::show_policies).await?.supports_expiry {
+        return Ok(());
+    }
+    Err(Failure::unavailable("this node runs a release without expiry rules", "upgrade every node, and then retry"))
 }

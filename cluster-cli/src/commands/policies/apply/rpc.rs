@@ -6,7 +6,7 @@ use policy::TeamSettings;
 use proto::admin::{
     CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListGatesRequest,
     ListNamespacesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest, ListSignersRequest,
-    SetRoleRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest, ShowWebhooksRequest, TeamPolicy,
+    SetRoleRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest, ShowWebhooksRequest,
 };
 use tonic::Code;
 
@@ -101,9 +101,7 @@ async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Sna
     let mut settings = Settings { is_team: true, administered, ..Settings::default() };
     let listed = fetch_policies(endpoints, None).await?;
     for team in group_teams(&listed).into_values().flatten().cloned() {
-        let TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan } = team;
-        let own = TeamSettings { immutable_tags, trash_ms, retention: retention.map(Into::into), scan };
-        settings.policies.own.insert(prefix, own.into());
+        settings.policies.own.insert(team.prefix.clone(), TeamSettings::from(team).into());
     }
     read_access(endpoints, &mut settings).await?;
     read_webhooks(endpoints, &mut settings).await?;

@@ -50,6 +50,7 @@ Examples:
   cluster-cli policy set team --trash 30d
   cluster-cli policy set team --scan on
   cluster-cli policy set team --quota 100GB,tags=10000
+  cluster-cli policy set team --expire 'pr-*=7d' --expire 'main-*=90d'
   cluster-cli policy set ci --retention last=20,pushed=30d,matching='v*',untagged=7d --dry-run      preview deletions
 
 Settings that you omit are unchanged. A new policy follows its parent for every setting that it does not name.
@@ -93,6 +94,10 @@ pub(crate) struct PolicySet {
     /// deletes the least recently pulled images above that size. `none` keeps everything
     #[arg(long, group = "settings", value_name = "RULE,…", value_parser = RetentionRules::parse)]
     pub(crate) retention: Option<RetentionRules>,
+    /// Delete matching tags, and their images, once they were neither pushed nor used for this long, as in 'pr-*=7d'
+    /// (repeatable). The longest matching age counts. Replaces the current list; `none` clears it
+    #[arg(long, group = "settings", value_name = "PATTERN=AGE")]
+    pub(crate) expire: Option<Vec<String>>,
     /// Keep deleted images, tags and repositories restorable for this long (1s to 365d), or `off`. Applies to later
     /// deletions. Default: 7d
     #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_trash)]
@@ -123,8 +128,8 @@ Examples:
   cluster-cli policy remove team/app --dry-run
   cluster-cli policy remove team/app
 
-This also removes the prefix's quota, retention rules, trash period and placement. The parent prefix's settings then
-apply, including its retention rules.")]
+This also removes the prefix's quota, retention and expiry rules, trash period and placement. The parent prefix's
+settings then apply, including its retention and expiry rules.")]
 pub(crate) struct PolicyRemove {
     /// Repository prefix, as shown by `policy show`
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]

@@ -49,12 +49,13 @@ pub(crate) fn policies_json(list: &ShowPoliciesResponse) -> impl Iterator<Item =
             .with("placement", &policy.regions)
             .with("retention_prefix", policy.retention.as_ref().map(|_| &policy.retention_prefix))
             .with("trash_prefix", policy.sources.get("trash"))
+            .with("expire", policy.expire.as_ref().map(|list| &list.rules))
             .with("strict_residency", policy.strict_residency())
             .with("teams", teams.get(&policy.prefix))
             .with("effective", list.effective.as_ref().filter(|_| position == 0))
             .omit(&["regions", "placement_prefix", "inherited"])
             .omit_if_null(&["schema1", "gc_grace_ms", "retention", "retention_prefix", "trash_ms", "trash_prefix"])
-            .omit_if_null(&["scan", "teams", "effective"])
+            .omit_if_null(&["scan", "expire", "teams", "effective"])
     })
 }
 

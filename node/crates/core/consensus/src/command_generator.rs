@@ -353,6 +353,7 @@ fn policy(rng: &mut SeededRng) -> Command {
         schema1: None,
         strict_residency: None,
         scan: None,
+        expire: None,
         inherit: Default::default(),
         prefix: (*rng.pick(&["", "team", "a", "no such/"]).unwrap()).to_owned(),
         durability: rng.pick(&durabilities),

@@ -45,7 +45,7 @@ pub(crate) struct PullTracker {
 
 #[derive(Default)]
 struct Inner {
-    /// True if any retention policy or cache uses pull times.
+    /// True if any policy or cache uses pull times.
     is_enabled: AtomicBool,
     site_interval_ms: AtomicU64,
     sequence: AtomicU64,
@@ -132,13 +132,14 @@ impl PullTracker {
     }
 }
 
-/// The shortest intervals that retention policies and eviction rules need. `None` if they use no pull times.
+/// The shortest intervals that retention and expiry, and that eviction, need. `None` if they use no pull times.
 fn report_intervals_ms(view: &View) -> Result<(Option<u64>, Option<u64>), Error> {
     let rules = view.eviction_rules()?;
     let periods = view.all_retentions()?.into_iter().flat_map(|(_, rules)| [rules.pulled_ms, rules.untagged_ms]);
     let unused = rules.iter().filter_map(|rule| rule.limits.unused_ms).map(|ms| ms / PULL_REPORTS_PER_WINDOW);
     let eviction_ms = unused.chain(rules.first().map(|_| EVICTION_INTERVAL_MS)).min();
-    Ok((periods.flatten().min().map(|ms| ms / PULL_REPORTS_PER_WINDOW), eviction_ms))
+    let ages = view.expiry_ages_ms()?.into_iter().map(|(_, age_ms)| age_ms);
+    Ok((periods.flatten().chain(ages).min().map(|ms| ms / PULL_REPORTS_PER_WINDOW), eviction_ms))
 }
 
 /// Also adds the images that are used only through a part to the statistics.

@@ -25,6 +25,7 @@ mod descriptions;
 mod dns;
 mod durability;
 mod events;
+pub(crate) mod expiry;
 pub(crate) mod gates;
 mod gc;
 mod identity;

@@ -47,7 +47,7 @@ pub use self::scan::{DatabaseCheck, JobOutcome, JobResult, NewException, ScanCha
 pub use self::summary::CommandSummary;
 pub use self::team::TeamChange;
 pub use self::trash::TrashChange;
-use crate::rows::{Certificate, Placement, Quota, Retention};
+use crate::rows::{Certificate, ExpiryRule, Placement, Quota, Retention};
 
 /// Identifies the process that reports on a store. Only the process that last opened the store may do so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +172,8 @@ pub struct SetPolicy {
     pub strict_residency: Option<bool>,
     /// Whether images are scanned for vulnerabilities.
     pub scan: Option<bool>,
+    /// Replaces the expiry rules. An empty list also turns off those of the parent.
+    pub expire: Option<Vec<ExpiryRule>>,
 }
 
 /// The settings that a prefix takes from its parent again. Each takes precedence over a new value.
@@ -186,6 +188,7 @@ pub struct Inherit {
     pub immutable_tags: bool,
     pub residency: bool,
     pub scan: bool,
+    pub expire: bool,
 }
 
 /// Retention candidates in one repository. `apply` rechecks each of them.

@@ -10,6 +10,7 @@ mod deployments;
 mod dns;
 mod durability;
 mod events;
+mod expiry;
 mod gate;
 mod identity;
 mod name_map;
@@ -48,6 +49,7 @@ pub use durability::{FailureDomains, MemberDomain, Requirement};
 pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,
 };
+pub use expiry::{EffectiveExpiry, ExpiryRule};
 pub use gate::{
     Assessment, Block, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer,
     SignerTrust,

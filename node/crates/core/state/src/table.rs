@@ -17,6 +17,7 @@ pub(crate) mod content;
 pub(crate) mod deployments;
 pub(crate) mod dns;
 pub(crate) mod events;
+pub(crate) mod expiry;
 pub(crate) mod gates;
 pub(crate) mod hash;
 pub(crate) mod identity;

@@ -10,6 +10,7 @@
 //! tree          all policies of a cluster, and inheritance
 //! team          the settings that a team adds
 //! settings      the settings of one prefix
+//! expiry        expiry rules, and their text form
 //! rules         quotas and retention rules, and their text form
 //! omitted       the settings that a command may omit
 //! webhooks      the defaults of a webhook, which the same front ends share
@@ -19,6 +20,7 @@
 //! scanning      the settings of the advisory database
 //! ```
 
+mod expiry;
 pub mod gates;
 pub mod omitted;
 mod plan;
@@ -32,6 +34,7 @@ mod tree;
 mod warnings;
 pub mod webhooks;
 
+pub use expiry::ExpiryRule;
 pub use plan::plan;
 pub use risk::RiskKind;
 pub use rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, parse_count, parse_period, parse_trash};

@@ -3,10 +3,11 @@
 use domain::Rejection;
 use domain::units::exact_duration;
 use itertools::Itertools as _;
-use proto::admin::{Globs, Places, SetPolicyRequest};
+use proto::admin::{ExpiryRules, Globs, Places, SetPolicyRequest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::expiry::ExpiryRule;
 use crate::rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, TRASH_PERIODS_MS};
 
 /// The text for an empty placement, which means all regions.
@@ -24,13 +25,14 @@ pub enum Setting {
     Residency,
     Quota,
     Retention,
+    Expire,
     Trash,
     Scan,
     GcGrace,
 }
 
 impl Setting {
-    pub const ALL: [Setting; 11] = [
+    pub const ALL: [Setting; 12] = [
         Setting::Durability,
         Setting::Schema1,
         Setting::Sparse,
@@ -39,6 +41,7 @@ impl Setting {
         Setting::Residency,
         Setting::Quota,
         Setting::Retention,
+        Setting::Expire,
         Setting::Trash,
         Setting::Scan,
         Setting::GcGrace,
@@ -46,7 +49,7 @@ impl Setting {
     /// A policy from before format level 14 has its own copy of these. A cache does not inherit them.
     pub const COPIED: [Setting; 3] = [Setting::Durability, Setting::Sparse, Setting::ImmutableTags];
     /// Together, these decide which images are deleted, and whether that can be undone.
-    pub const DELETION: [Setting; 3] = [Setting::Retention, Setting::ImmutableTags, Setting::Trash];
+    pub const DELETION: [Setting; 4] = [Setting::Retention, Setting::Expire, Setting::ImmutableTags, Setting::Trash];
     /// Together, these decide where blobs are stored.
     pub const STORAGE: [Setting; 3] = [Setting::Placement, Setting::Durability, Setting::Residency];
 
@@ -66,6 +69,7 @@ impl Setting {
             Setting::Residency => "residency",
             Setting::Quota => "quota",
             Setting::Retention => "retention",
+            Setting::Expire => "expire",
             Setting::Trash => "trash",
             Setting::Scan => "scan",
             Setting::GcGrace => "gc-grace",
@@ -104,6 +108,9 @@ pub struct PolicySettings {
     pub quota: Option<QuotaLimits>,
     /// Tags that match no rule are deleted. Without rules, everything is kept. Null follows the parent.
     pub retention: Option<RetentionRules>,
+    /// The tags that are deleted once they are no longer pushed or used. Null follows the parent.
+    #[schemars(length(max = 16))]
+    pub expire: Option<Vec<ExpiryRule>>,
     /// For how long deleted images can be restored: 1 second to 365 days, or 0 for no trash. Null follows the parent.
     pub trash_ms: Option<u64>,
     /// Scan the images for vulnerabilities. Null follows the parent, or does not scan.
@@ -120,6 +127,7 @@ impl PolicySettings {
             let reason = "the trash period must be between 1s and 365d";
             return Err(Rejection::new(reason, "use a period such as 7d, or `off`"));
         }
+        ExpiryRule::check_list(self.expire.as_deref().unwrap_or_default())?;
         self.retention.as_ref().map_or(Ok(()), RetentionRules::check)
     }
 
@@ -141,6 +149,8 @@ impl PolicySettings {
             }
             Setting::Quota => self.quota.map(|quota| quota.to_string()),
             Setting::Retention => self.retention.as_ref().map(ToString::to_string),
+            Setting::Expire if self.expire == Some(Vec::new()) => Some("none".to_owned()),
+            Setting::Expire => return self.expire.iter().flatten().sorted().map(ToString::to_string).collect(),
             Setting::Trash => self.trash_ms.map(|ms| if ms == 0 { "off".to_owned() } else { exact_duration(ms) }),
             Setting::Scan => self.scan.map(|is_on| if is_on { "on" } else { "off" }.to_owned()),
             Setting::GcGrace => self.gc_grace_ms.map(exact_duration),
@@ -172,6 +182,7 @@ impl PolicySettings {
             Setting::Residency => self.strict_residency = from.strict_residency,
             Setting::Quota => self.quota = from.quota,
             Setting::Retention => self.retention.clone_from(&from.retention),
+            Setting::Expire => self.expire.clone_from(&from.expire),
             Setting::Trash => self.trash_ms = from.trash_ms,
             Setting::Scan => self.scan = from.scan,
             Setting::GcGrace => self.gc_grace_ms = from.gc_grace_ms,
@@ -203,6 +214,7 @@ impl PolicySettings {
             strict_residency: request.strict_residency,
             quota: request.quota.map(Into::into),
             retention: request.retention.map(Into::into),
+            expire: request.expire.map(|list| ExpiryRule::convert(list.rules)),
             trash_ms: request.trash_ms,
             scan: request.scan,
             gc_grace_ms: request.gc_grace_ms,
@@ -221,6 +233,7 @@ impl PolicySettings {
             strict_residency: self.strict_residency,
             quota: self.quota.map(Into::into),
             retention: self.retention.map(Into::into),
+            expire: self.expire.map(|rules| ExpiryRules { rules: ExpiryRule::convert(rules) }),
             trash_ms: self.trash_ms,
             scan: self.scan,
             gc_grace_ms: self.gc_grace_ms,

@@ -8,6 +8,7 @@ use proto::admin::{Policy, SetPolicyRequest, ShowPoliciesResponse};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::expiry::ExpiryRule;
 use crate::rules::{QuotaLimits, RetentionRules};
 use crate::settings::{PolicySettings, Setting};
 
@@ -34,6 +35,7 @@ pub struct EffectivePolicy {
     pub placement: Vec<String>,
     pub strict_residency: bool,
     pub retention: RetentionRules,
+    pub expire: Vec<ExpiryRule>,
     pub trash_ms: u64,
     pub scan: bool,
 }
@@ -69,6 +71,7 @@ impl From<PolicySettings> for EffectivePolicy {
             placement: settings.placement.into_iter().flatten().sorted().dedup().collect(),
             strict_residency: settings.strict_residency.unwrap_or_default(),
             retention: settings.retention.unwrap_or_default(),
+            expire: settings.expire.into_iter().flatten().sorted().collect(),
             trash_ms: settings.trash_ms.unwrap_or_default(),
             scan: settings.scan.unwrap_or_default(),
         }
@@ -118,7 +121,8 @@ impl Policies {
     }
 
     fn stops_at_cache(&self, prefix: &str, setting: Setting) -> bool {
-        let is_for_pushes = Setting::COPIED.contains(&setting) || setting == Setting::Retention;
+        let is_for_pushes =
+            Setting::COPIED.contains(&setting) || matches!(setting, Setting::Retention | Setting::Expire);
         is_for_pushes && self.caches.contains(prefix)
     }
 
@@ -174,7 +178,7 @@ impl Policies {
             settings.fill([Setting::Durability, Setting::GcGrace], root);
             // Without a parent, a setting that is off equals one that is not set, so keep the stored form.
             let off = self.inherited("");
-            for setting in [Setting::Placement, Setting::Retention] {
+            for setting in [Setting::Placement, Setting::Retention, Setting::Expire] {
                 settings.fill([setting], &off);
                 if !root.has(setting) && !settings.differs(&off, &[setting]) {
                     settings.clear(setting);
@@ -228,6 +232,7 @@ fn defaults(durability: Durability) -> PolicySettings {
         placement: Some(Vec::new()),
         strict_residency: Some(false),
         retention: Some(RetentionRules::default()),
+        expire: Some(Vec::new()),
         trash_ms: Some(0),
         scan: Some(false),
         quota: None,
@@ -248,6 +253,7 @@ fn own_settings(policy: Policy) -> PolicySettings {
         strict_residency: policy.strict_residency.filter(|_| is_own(Setting::Residency)),
         quota: policy.quotas.first().and_then(|quota| quota.allowed).map(Into::into),
         retention: policy.retention.map(|rules| RetentionRules::from(rules).without_unused_globs()),
+        expire: policy.expire.map(|list| ExpiryRule::convert(list.rules)),
         trash_ms: policy.trash_ms.filter(|_| policy.trash_prefix == policy.prefix),
         scan: policy.scan,
         gc_grace_ms: policy.gc_grace_ms,

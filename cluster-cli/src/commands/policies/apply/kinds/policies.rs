@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 
 use domain::Durability;
+use domain::units::exact_duration;
 use itertools::Itertools as _;
-use policy::{EVERYWHERE, EffectivePolicy, PolicySettings, QuotaLimits, RetentionRules, Setting, parse_trash};
+use policy::{
+    EVERYWHERE, EffectivePolicy, ExpiryRule, PolicySettings, QuotaLimits, RetentionRules, Setting, parse_trash,
+};
 use proto::admin::{PreviewChangeRequest, SetPolicyRequest};
 use toml::Value;
 
@@ -20,7 +23,7 @@ use crate::value_parsers::durability;
 #[rustfmt::skip]
 const KEYS: &[&str] = &[
     "prefix", "durability", "sparse", "schema1", "immutable_tags", "placement", "residency", "quota", "retention",
-    "trash", "scan", "gc_grace",
+    "expire", "trash", "scan", "gc_grace",
 ];
 pub(crate) const SECTION: Section = Section { name: "policy", label: "policy", identity: "prefix", keys: KEYS };
 
@@ -38,6 +41,7 @@ impl Kind for PolicyKind {
             placement: read_placement(table),
             strict_residency: table.value("residency", |text| switch(text, "strict", "off")),
             retention: read_retention(table),
+            expire: read_expiry(table),
             trash_ms: table.value("trash", |text| parse_trash(text).or_else(|_| values::duration_ms(text))),
             scan: table.value("scan", |text| switch(text, "on", "off")),
             quota: read_quota(table),
@@ -68,6 +72,7 @@ impl Kind for PolicyKind {
             target.policies.own.retain(|_, own| {
                 own.scan.take_if(|is_on| !*is_on);
                 own.immutable_tags.take_if(|globs| globs.is_empty());
+                own.expire.take_if(|rules| rules.is_empty());
                 Setting::ALL.into_iter().any(|setting| own.has(setting))
             });
         }
@@ -178,6 +183,17 @@ fn read_retention(entry: &mut Table) -> Option<RetentionRules> {
     Some(rules)
 }
 
+/// Reads a table of patterns and ages, or the values of `--expire`.
+fn read_expiry(entry: &mut Table) -> Option<Vec<ExpiryRule>> {
+    let items: Vec<String> = if let document::Value::Table(members) = &entry.get("expire")?.value {
+        let items = members.iter().map(|(pattern, age)| age.scalar(|age| Ok(format!("{pattern}={age}"))));
+        entry.record("expire", items.collect())?
+    } else {
+        entry.list("expire", word)?
+    };
+    ExpiryRule::parse_list(&items).map_err(|reason| entry.reject("expire", &reason)).ok()
+}
+
 fn read_rules<T: Default>(table: &mut Table, keys: &[&str], set: fn(&mut T, &str, &str) -> Result<(), String>) -> T {
     let mut rules = T::default();
     for key in keys {
@@ -202,6 +218,7 @@ fn to_fields(settings: &PolicySettings) -> Fields {
         ("residency", text(Setting::Residency)),
         ("quota", settings.quota.and_then(|quota| fields::table(rule_fields(quota.entries())))),
         ("retention", settings.retention.as_ref().and_then(retention_table).or_else(|| text(Setting::Retention))),
+        ("expire", settings.expire.as_deref().and_then(expiry_table).or_else(|| text(Setting::Expire))),
         ("trash", text(Setting::Trash)),
         ("scan", text(Setting::Scan)),
         ("gc_grace", text(Setting::GcGrace)),
@@ -213,6 +230,11 @@ fn retention_table(rules: &RetentionRules) -> Option<Value> {
     members.retain(|(key, _)| *key != "matching");
     members.extend(fields::items(&rules.matching).map(|globs| ("matching", globs)));
     fields::table(members)
+}
+
+fn expiry_table(rules: &[ExpiryRule]) -> Option<Value> {
+    let members = rules.iter().sorted().map(|rule| (rule.pattern.clone(), exact_duration(rule.age_ms).into()));
+    (!rules.is_empty()).then(|| Value::Table(members.collect()))
 }
 
 fn rule_fields(entries: Vec<(&'static str, String)>) -> Fields {

@@ -73,15 +73,19 @@ fn policy_settings() -> impl Strategy<Value = PolicySettings> {
         ..QuotaLimits::default()
     });
     let storage = (option::of(one_of(&["local", "all", "7"])), option::of(some_of(REGIONS)), any::<Option<bool>>());
-    let deletion = (option::of(retention()), option::of(some_of(GLOBS)), option::of(number()));
+    let expire = btree_map(one_of(&["pr-*", "1", "a.?"]), number(), 0..3).prop_map(|ages| {
+        Vec::from_iter(ages.into_iter().map(|(pattern, age_ms)| policy::ExpiryRule { pattern, age_ms: age_ms.max(1) }))
+    });
+    let deletion = (option::of(retention()), option::of(some_of(GLOBS)), option::of(number()), option::of(expire));
     (storage, deletion, option::of(quota), any::<Option<bool>>()).prop_map(|(storage, deletion, quota, sparse)| {
         let (durability, placement, strict_residency) = storage;
-        let (retention, immutable_tags, trash_ms) = deletion;
+        let (retention, immutable_tags, trash_ms, expire) = deletion;
         PolicySettings {
             durability,
             placement,
             strict_residency,
             retention,
+            expire,
             immutable_tags,
             trash_ms,
             quota,

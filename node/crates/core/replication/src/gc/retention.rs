@@ -1,5 +1,5 @@
-//! Enforces retention policies. The leader scans for tags and manifests that no rule retains, and the state machine
-//! checks each one again before deleting it.
+//! Enforces retention policies and expiry rules. The leader scans for the tags and manifests that they delete, and the
+//! state machine checks each one again before deleting it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,11 +31,12 @@ pub(super) fn concurrency(metadata: &Metadata) -> usize {
     if metadata.peers.is_wide_area() { 4 } else { 1 }
 }
 
-/// Scans every repository that has a retention policy. A scheduled run stops when this node is not the leader.
+/// Scans every repository that has retention or expiry rules. A scheduled run stops when this node is not the leader.
 pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), BoxError> {
     let policies = metadata.reads.local_view().and_then(|view| view.all_retentions())?;
-    let prefixes: BTreeSet<String> =
-        policies.into_iter().filter_map(|(prefix, rules)| rules.can_expire().then_some(prefix)).collect();
+    let ages = metadata.reads.local_view().and_then(|view| view.expiry_ages_ms())?;
+    let mut prefixes: BTreeSet<String> = ages.into_iter().map(|(prefix, _)| prefix).collect();
+    prefixes.extend(policies.into_iter().filter_map(|(prefix, rules)| rules.can_expire().then_some(prefix)));
     for prefix in prefixes {
         run_policy(metadata, &prefix, is_requested).await?;
     }
@@ -79,7 +80,7 @@ fn list_repositories(
         // Another prefix may govern the repository. Eviction scans all that count for its size limit.
         let rules = view.deletion_rules(repository.as_str())?;
         let is_limited = rules.size_limits.iter().any(|(limited, _)| limited == prefix);
-        if (rules.retention_prefix == prefix || is_limited) && rules.retention.retention.can_expire() {
+        if rules.scan_prefix().is_some_and(|scanned| scanned == prefix || is_limited) {
             governed.push(repository.clone());
         }
     }

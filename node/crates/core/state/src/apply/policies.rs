@@ -39,6 +39,7 @@ impl ApplyContext<'_> {
         if let Some(retention) = &change.retention {
             self.check_retention(retention)?;
         }
+        self.check_expiry(change.expire.as_deref().unwrap_or_default())?;
         if let Some(placement) = placement {
             self.check_placement(prefix, placement, durability.filter(|_| is_combined))?;
         }
@@ -92,6 +93,9 @@ impl ApplyContext<'_> {
             self.state.delete(space::retention(prefix))?;
         } else if let Some(retention) = retention {
             self.set_retention(prefix, retention)?;
+        }
+        if inherit.expire || change.expire.is_some() {
+            self.set_expiry(prefix, change.expire.as_deref().filter(|_| !inherit.expire))?;
         }
         if inherit.residency || change.strict_residency.is_some() {
             self.state.set(
@@ -190,6 +194,7 @@ impl ApplyContext<'_> {
         }
         self.set_trash_period(prefix, None)?;
         self.set_scanning(prefix, None)?;
+        self.set_expiry(prefix, None)?;
         self.keep_attainable_durability(placed)?;
         if let Some(inherited) = inherited {
             self.set_placement(prefix, &inherited)?;

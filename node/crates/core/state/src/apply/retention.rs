@@ -16,10 +16,13 @@ use super::deployments::Deployments;
 use super::tag_rank::Rank;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{Command, ExpireRequest};
-use crate::level::{IN_USE_LEVEL, PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
+use crate::level::{
+    IN_USE_LEVEL, PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFE_DEFAULTS_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL,
+};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
-use crate::rows::{DeletionRules, Manifest, Meta, RemovedItem, Retention, RetentionRow, TagRow};
+use crate::rows::{DeletionRules, Manifest, Meta, Policy, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
+use crate::table::expiry::use_windows;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
@@ -72,9 +75,16 @@ pub(crate) fn last_push(
 
 impl RetentionEvaluator {
     pub(crate) fn new(state: &impl ReadState, repository: &RepositoryName) -> Result<Self, Error> {
+        Self::with_rules(state, repository, state.deletion_rules(repository.as_str())?)
+    }
+
+    pub(super) fn with_rules(
+        state: &impl ReadState,
+        repository: &RepositoryName,
+        rules: DeletionRules,
+    ) -> Result<Self, Error> {
         let mut meta = state.meta()?;
         let has_safeguards = meta.as_ref().is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
-        let rules = state.deletion_rules(repository.as_str())?;
         let RetentionRow { retention, pulls_tracked_since_ms } = match state.retention_suspended_by(repository)? {
             Some(_) => RetentionRow::default(),
             None => rules.retention.clone(),
@@ -107,6 +117,27 @@ impl RetentionEvaluator {
         Ok(RetentionEvaluator { retention, rules, tag_cutoff, untagged_cutoff, pulls_before_ms, marks_before_ms })
     }
 
+    /// The counts and ages that apply, with the time since which pulls have been tracked.
+    pub(crate) fn row(&self) -> &RetentionRow {
+        &self.rules.retention
+    }
+
+    pub(super) fn is_recent_push(&self, pushed: Revision) -> bool {
+        pushed > self.tag_cutoff
+    }
+
+    /// True if a signature or attestation tag stays even without its image.
+    pub(super) fn is_companion_pinned(
+        &self,
+        state: &impl ReadState,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<bool, Error> {
+        Ok(self.rules.matching.selects(tag.as_str())
+            || self.rules.immutable.selects_explicitly(tag.as_str())
+            || !Deployments::of(state, repository)?.of_tag(tag)?.is_empty())
+    }
+
     /// True if a signature or attestation tag should be deleted because its image was. A matching glob or a recent pull
     /// keeps the tag, but the immutability glob `*` does not.
     pub(crate) fn should_delete_orphan(
@@ -120,9 +151,7 @@ impl RetentionEvaluator {
         let renewal: Option<RenewalRow> = state.row(&space::tag_renewal(repository, tag))?;
         Ok(renewal.is_some_and(|renewal| renewal.is_orphaned && renewal.pushed <= self.untagged_cutoff)
             && state.manifest(repository, &image)?.is_none()
-            && !self.rules.matching.selects(tag.as_str())
-            && !self.rules.immutable.selects_explicitly(tag.as_str())
-            && Deployments::of(state, repository)?.of_tag(tag)?.is_empty()
+            && !self.is_companion_pinned(state, repository, tag)?
             && !self.is_in_use(state, repository, &row.digest)?)
     }
 
@@ -204,7 +233,17 @@ pub(super) fn pulls_tracked_since(before: &RetentionRow, after: &Retention, now_
 /// The shortest period for which a rule keeps what is used. `None` if no rule needs the times of uses.
 pub(crate) fn use_window_ms(state: &impl ReadState, repository: &RepositoryName) -> Result<Option<u64>, Error> {
     let DeletionRules { pull_window_ms, use_window_ms, .. } = state.deletion_rules(repository.as_str())?;
-    Ok(if state.is_level_active(IN_USE_LEVEL)? { use_window_ms } else { pull_window_ms })
+    let retention_ms = if state.is_level_active(IN_USE_LEVEL)? { use_window_ms } else { pull_window_ms };
+    let mut periods = Vec::from_iter(retention_ms);
+    if state.is_level_active(SAFE_DEFAULTS_LEVEL)? {
+        // A rule that a longer prefix overrides applies again when that is removed, and then needs the earlier uses.
+        periods.extend(use_windows(state, repository.as_str())?.iter().map(|window| window.age_ms));
+        for prefix in Policy::prefixes(repository.as_str()) {
+            let row: Option<RetentionRow> = state.row(&space::retention(prefix))?;
+            periods.extend(row.and_then(|row| row.retention.pulled_ms));
+        }
+    }
+    Ok(periods.into_iter().min())
 }
 
 /// True if the manifest has a tag, a parent index or an existing subject.
@@ -255,7 +294,7 @@ impl ApplyContext<'_> {
         }
         let rows_max = self.rules.command_rows_max as u64;
         let deletion = self.deletion(repository)?;
-        let mut removed = Vec::new();
+        let mut removed = self.expire_by_pattern(candidates, &newer, changes_before + rows_max)?;
         for (tag, revision) in tags {
             if self.state.changes() - changes_before >= rows_max {
                 break;
@@ -294,7 +333,7 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    /// Records pull times in repositories whose retention policy uses them.
+    /// Records pull times in repositories whose retention or expiry rules use them.
     pub(super) fn record_pulls(&mut self, manifests: &[(RepositoryName, Digest)]) -> ApplyResult {
         check_limit(LimitKind::Replicas, manifests.len(), self.rules.report_replicas_max)?;
         for (repository, digest) in manifests {

@@ -45,6 +45,9 @@ impl ApplyContext<'_> {
         let since_ms = policy.retention.as_ref().and_then(|rules| pulls_tracked_since(&tracked, rules, self.now_ms()));
         let row = TeamPolicyRow { policy: policy.clone(), pulls_tracked_since_ms: since_ms, authority };
         self.state.set(policy_key(prefix), (!is_removal).then_some(&row))?;
+        if policy.expire != before.policy.expire {
+            self.set_use_windows(true, prefix, &policy.expire)?;
+        }
         if policy.scan != before.policy.scan {
             self.start_scan_backfill(prefix)?;
         }
@@ -67,6 +70,7 @@ impl ApplyContext<'_> {
 
     fn check_team_policy(&self, policy: &TeamPolicy) -> Result<(), ApplyError> {
         self.check_policy_globs(&policy.immutable_tags)?;
+        self.check_expiry(&policy.expire)?;
         policy.trash_ms.map_or(Ok(()), check_trash_period)?;
         policy.retention.iter().try_for_each(|rules| self.check_retention(rules))
     }

@@ -12,6 +12,7 @@ mod consensus;
 mod decommission;
 mod dns;
 pub(crate) mod events;
+mod expiry;
 mod fixture;
 mod gates;
 mod gc;

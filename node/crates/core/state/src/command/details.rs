@@ -1,6 +1,6 @@
 //! What the descriptions of commands share. They appear in audit records and in summaries of the log.
 
-use crate::rows::Retention;
+use crate::rows::{ExpiryRule, Retention};
 
 /// Named values that describe a command.
 pub(crate) type Details = Vec<(&'static str, String)>;
@@ -24,4 +24,10 @@ pub(crate) fn retention_details(retention: &Retention) -> Details {
         ("size-bytes", number(*size_bytes)),
     ];
     details.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// Lists each pattern with its age.
+pub(crate) fn describe_expiry(rules: &[ExpiryRule]) -> String {
+    let rules = Vec::from_iter(rules.iter().map(|rule| format!("{}={}ms", rule.pattern, rule.age_ms)));
+    if rules.is_empty() { "none".to_owned() } else { rules.join(" ") }
 }

@@ -9,7 +9,8 @@ use super::{
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GATES_LEVEL, IDENTITY_LEVEL, IN_USE_LEVEL, LEASE_LEVEL,
     MANAGEMENT_LEVEL, MEMBERS_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, RENAME_LEVEL,
-    SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL, TEAMS_LEVEL, VERDICTS_LEVEL, WEBHOOK_GAPS_LEVEL,
+    SAFE_DEFAULTS_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL, TEAMS_LEVEL, VERDICTS_LEVEL,
+    WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::{Gate, Principal, TokenPurpose};
 
@@ -115,6 +116,8 @@ impl Command {
     fn level_of_options(&self) -> Option<u32> {
         Some(match self {
             Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.report => IN_USE_LEVEL,
+            Command::SetPolicy(change) if change.expire.is_some() || change.inherit.expire => SAFE_DEFAULTS_LEVEL,
+            Command::Team(TeamChange::SetPolicy { policy, .. }) if !policy.expire.is_empty() => SAFE_DEFAULTS_LEVEL,
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
             Command::Auth(change) if change.needs_namespaces_level() => NAMESPACES_LEVEL,
             Command::Team(TeamChange::SetPolicy { policy, .. }) if policy.scan => NAMESPACES_LEVEL,

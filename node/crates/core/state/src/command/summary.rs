@@ -97,6 +97,7 @@ fn policy(policy: &SetPolicy) -> Fields {
         placement: list(policy.placement.iter().flat_map(format_placement)),
         quota: list(policy.quota.iter().flat_map(quota)),
         retention: list(policy.retention.iter().flat_map(retention)),
+        expire: list(policy.expire.as_deref().map(super::details::describe_expiry)),
         remove: list(policy.remove.then_some("yes")),
     ]
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use domain::RepositoryName;
 
-use super::details::{Details, prefix_or_all, retention_details};
+use super::details::{Details, describe_expiry, prefix_or_all, retention_details};
 use crate::rows::{RefusedPush, TeamPolicy};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,5 +80,6 @@ fn policy_details(policy: &TeamPolicy) -> Details {
     details.extend(policy.trash_ms.map(|period_ms| ("trash-ms", period_ms.to_string())));
     details.extend(policy.scan.then(|| ("scan", "true".to_owned())));
     details.extend(policy.retention.iter().flat_map(retention_details));
+    details.extend((!policy.expire.is_empty()).then(|| ("expire", describe_expiry(&policy.expire))));
     details
 }

@@ -4,6 +4,7 @@
 //! from the shortest prefix to the longest. A layer never removes a protection of an earlier one, unless that is the
 //! policy of a team whose namespace the layer's author also administered.
 
+use super::expiry::{EffectiveExpiry, ExpiryRule};
 use super::retention::{Retention, RetentionRow};
 use super::team::{Authority, TeamPolicy, TeamPolicyRow};
 use crate::glob;
@@ -38,6 +39,11 @@ impl PolicyLayer {
     /// True if the layer keeps content that a size limit would evict, because eviction ignores counts and ages.
     pub fn forbids_size_limits(&self) -> bool {
         self.is_hold() || self.settings.retention.as_ref().is_some_and(Retention::can_expire)
+    }
+
+    /// The operators count as one author, whatever the prefix.
+    pub fn has_same_author(&self, other: &PolicyLayer) -> bool {
+        self.is_team == other.is_team && (!self.is_team || self.prefix == other.prefix)
     }
 
     /// True if a later layer may override this one's retention.
@@ -145,6 +151,8 @@ pub struct DeletionRules {
     pub pull_window_ms: Option<u64>,
     /// The same for `pulled` and `untagged` together.
     pub use_window_ms: Option<u64>,
+    /// The expiry rules of all layers. Empty under a hold.
+    pub expiry: Vec<EffectiveExpiry>,
 }
 
 impl DeletionRules {
@@ -175,6 +183,9 @@ impl DeletionRules {
                 rules.add_keep_rules(own, layer.pulls_tracked_since_ms);
             }
         }
+        if !is_held {
+            rules.expiry = layers.iter().flat_map(|layer| effective_expiry(layer, &layers)).collect();
+        }
         rules.retention.retention.matching = rules.matching.to_vec();
         rules.retention.retention.size_bytes = rules.size_limits.iter().map(|(_, bytes)| *bytes).min();
         rules
@@ -182,10 +193,7 @@ impl DeletionRules {
 
     fn add_keep_rules(&mut self, own: &Retention, tracked_since_ms: Option<u64>) {
         let RetentionRow { retention: kept, pulls_tracked_since_ms } = &mut self.retention;
-        kept.last = kept.last.max(own.last);
-        kept.pushed_ms = kept.pushed_ms.max(own.pushed_ms);
-        kept.pulled_ms = kept.pulled_ms.max(own.pulled_ms);
-        kept.untagged_ms = kept.untagged_ms.max(own.untagged_ms);
+        kept.keep_at_least(own);
         *pulls_tracked_since_ms = lowest(*pulls_tracked_since_ms, tracked_since_ms);
     }
 
@@ -193,6 +201,31 @@ impl DeletionRules {
     pub fn is_pinned(&self, tag: &str) -> bool {
         self.immutable.selects(tag) || self.matching.selects(tag)
     }
+
+    /// The longest age among the expiry rules that match the tag.
+    pub fn expiry_age_ms(&self, tag: &str) -> Option<u64> {
+        self.expiry.iter().filter(|expiry| expiry.rule.matches(tag)).map(|expiry| expiry.rule.age_ms).max()
+    }
+
+    /// The prefix whose scan covers the repository. `None` if no rule deletes by count or age.
+    pub fn scan_prefix(&self) -> Option<&str> {
+        if self.retention.retention.can_expire() {
+            return Some(&self.retention_prefix);
+        }
+        self.expiry.first().map(|expiry| expiry.prefix.as_str())
+    }
+}
+
+/// The expiry rules of `layer`, which yield to the retention of the other authors among `layers`.
+fn effective_expiry(layer: &PolicyLayer, layers: &[PolicyLayer]) -> Vec<EffectiveExpiry> {
+    let mut floor = Retention::default();
+    let others = layers.iter().filter(|other| !other.has_same_author(layer));
+    for retention in others.flat_map(|other| &other.settings.retention) {
+        floor.keep_at_least(retention);
+    }
+    let with_floor =
+        |rule: &ExpiryRule| EffectiveExpiry { prefix: layer.prefix.clone(), rule: rule.clone(), floor: floor.clone() };
+    layer.settings.expire.iter().map(with_floor).collect()
 }
 
 /// Lowers a value that is set.

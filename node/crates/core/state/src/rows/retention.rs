@@ -31,6 +31,14 @@ impl Retention {
     pub fn can_expire_tags(&self) -> bool {
         self.last.is_some() || self.pushed_ms.is_some() || self.pulled_ms.is_some()
     }
+
+    /// Raises each count and age to that of `other`.
+    pub(super) fn keep_at_least(&mut self, other: &Retention) {
+        self.last = self.last.max(other.last);
+        self.pushed_ms = self.pushed_ms.max(other.pushed_ms);
+        self.pulled_ms = self.pulled_ms.max(other.pulled_ms);
+        self.untagged_ms = self.untagged_ms.max(other.untagged_ms);
+    }
 }
 
 /// A stored retention policy.

@@ -2,6 +2,7 @@
 
 use domain::RepositoryName;
 
+use super::expiry::ExpiryRule;
 use super::retention::Retention;
 
 /// The settings that a namespace's admins add to the operators' policy.
@@ -14,6 +15,8 @@ pub struct TeamPolicy {
     pub retention: Option<Retention>,
     /// Scans the images, whatever the operators have set. Since format level 16.
     pub scan: bool,
+    /// Since format level 21.
+    pub expire: Vec<ExpiryRule>,
 }
 
 /// A stored team policy.

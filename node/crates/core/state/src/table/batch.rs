@@ -45,6 +45,7 @@ pub(super) const CLUSTER_SPACES: &[Space] = &[
     Space::Policies,
     Space::Placements,
     Space::Retentions,
+    Space::Expiries,
     Space::TrashPeriods,
     Space::TrashCeilings,
     Space::Ca,

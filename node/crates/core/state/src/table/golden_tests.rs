@@ -464,7 +464,8 @@ fn team_rows(lines: &mut GoldenLines) {
     lines.row("team-group", &team::group_key("a/g"), &TeamGroupRow(vec!["u".to_owned()]));
     lines.row("team-membership", &team::membership_key("u", "a/g"), &Marker);
     let retention = Some(Retention { last: Some(2), size_bytes: Some(7), ..Retention::default() });
-    let policy = TeamPolicy { immutable_tags: vec!["v*".to_owned()], trash_ms: Some(5), retention, scan: false };
+    let policy =
+        TeamPolicy { immutable_tags: vec!["v*".to_owned()], trash_ms: Some(5), retention, ..TeamPolicy::default() };
     let authority = Authority { trash: None, retention: Some("a".to_owned()) };
     let row = TeamPolicyRow { policy, pulls_tracked_since_ms: Some(9), authority };
     lines.row("team-policy", &team::policy_key("a"), &row);
@@ -557,6 +558,15 @@ fn gate_rows(lines: &mut GoldenLines) {
 }
 
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.
+fn expiry_rows(lines: &mut GoldenLines) {
+    use super::expiry::{ExpiryRow, UseWindow, UseWindowsRow, expiry_key, use_windows_key};
+    use crate::rows::{ExpiryRule, TeamPolicy};
+    let expire = vec![ExpiryRule { pattern: "p*".to_owned(), age_ms: 7 }];
+    lines.row("expiry", &expiry_key("a"), &ExpiryRow(expire.clone()));
+    lines.row("use-windows", &use_windows_key(true, "a"), &UseWindowsRow(vec![UseWindow { age_ms: 7, since_ms: 9 }]));
+    lines.row("team-expiry", &super::team::policy_key("a"), &TeamPolicy { expire, ..TeamPolicy::default() });
+}
+
 #[test]
 fn rows_match_golden_bytes() {
     let mut lines = GoldenLines(String::new());
@@ -573,6 +583,7 @@ fn rows_match_golden_bytes() {
     inheritance_and_undo_rows(&mut lines);
     rate_limit_rows(&mut lines);
     sibling_rows(&mut lines);
+    expiry_rows(&mut lines);
     team_rows(&mut lines);
     team_activity_rows(&mut lines);
     assert_eq!(lines.0, include_str!("golden.txt"), "\n{}", lines.0);

@@ -4,6 +4,7 @@
 use domain::{Durability, RepositoryName};
 
 use super::Error;
+use super::expiry::{ExpiryRow, expiry_key};
 use super::identity::named;
 use super::read::ReadState;
 use super::space::{self, Space};
@@ -58,7 +59,7 @@ pub(crate) trait ReadPolicies: ReadState {
         prefixes.iter().map(|prefix| self.effective_policy(prefix)).collect()
     }
 
-    /// True if `name` is in a cache below `prefix`. The retention and quota of `prefix` are for pushed content only.
+    /// True if `name` is in a cache below `prefix`. The deletion rules and quota of `prefix` are for pushed content.
     fn is_exempt_from(&self, prefix: &str, name: &str) -> Result<bool, Error> {
         let cache = self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some() || row.is_purging);
         let is_in_cache = cache.is_some_and(|(cache, _)| cache.len() > prefix.len());
@@ -151,6 +152,10 @@ pub(crate) trait ReadPolicies: ReadState {
         if !prefix.is_empty() || retention != Retention::default() {
             let settings = TeamPolicy { retention: Some(retention), ..TeamPolicy::default() };
             layers.push(PolicyLayer { pulls_tracked_since_ms, ..PolicyLayer::of_operators(&prefix, settings) });
+        }
+        let (prefix, ExpiryRow(expire)) = self.effective(name, expiry_key)?;
+        if !expire.is_empty() && !self.is_exempt_from(&prefix, name)? {
+            layers.push(PolicyLayer::of_operators(&prefix, TeamPolicy { expire, ..TeamPolicy::default() }));
         }
         if self.active_cache_of(name)?.is_some() {
             return Ok(layers);

@@ -142,27 +142,33 @@ impl Row for NamespaceRow {
 /// The size limit follows the retention, whose own encoding omits it.
 impl Row for TeamPolicy {
     fn write(&self, writer: &mut Writer) {
-        let TeamPolicy { immutable_tags, trash_ms, retention, scan } = self;
+        let TeamPolicy { immutable_tags, trash_ms, retention, scan, expire } = self;
         immutable_tags.write_field(writer);
         writer.flag_pair([trash_ms.is_some(), *scan]);
         if let Some(period_ms) = trash_ms {
             writer.u64(*period_ms);
         }
-        writer.option(retention.as_ref(), |writer, retention| {
+        writer.flag_pair([retention.is_some(), !expire.is_empty()]);
+        if let Some(retention) = retention {
             retention.write(writer);
             retention.size_bytes.write_field(writer);
-        });
+        }
+        if !expire.is_empty() {
+            expire.write_field(writer);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let immutable_tags = Field::read_field(reader)?;
         let [has_trash, scan] = reader.flag_pair()?;
         let trash_ms = has_trash.then(|| reader.u64()).transpose()?;
-        let retention = reader.option(|reader| {
-            let retention = Retention::read(reader)?;
-            Ok(Retention { size_bytes: Field::read_field(reader)?, ..retention })
-        })?;
-        Ok(TeamPolicy { immutable_tags, trash_ms, retention, scan })
+        let [has_retention, has_expiry] = reader.flag_pair()?;
+        let mut retention = has_retention.then(|| Retention::read(reader)).transpose()?;
+        if let Some(retention) = &mut retention {
+            retention.size_bytes = Field::read_field(reader)?;
+        }
+        let expire = if has_expiry { Field::read_field(reader)? } else { Vec::new() };
+        Ok(TeamPolicy { immutable_tags, trash_ms, retention, scan, expire })
     }
 }
 

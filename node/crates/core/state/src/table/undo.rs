@@ -10,7 +10,7 @@ use super::retention::{RenewalRow, TimestampRow};
 use super::space::{KeyBuilder, Space};
 use super::trash::Item;
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
-use crate::rows::{RetentionRow, TagRow};
+use crate::rows::{DeletionRules, TagRow};
 
 /// The rows that were deleted with a trashed item. Items that were deleted below `SAFETY_LEVEL` have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,10 +107,12 @@ pub(crate) fn last_restore(
 
 pub(crate) fn is_held(state: &impl ReadState, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     let Some(hold) = last_restore(state, repository, digest)?.hold else { return Ok(false) };
-    let (_, rules) = state.effective_retention(repository.as_str())?;
+    let rules = state.deletion_rules(repository.as_str())?;
     Ok(hold.rules == fingerprint(&rules) && state.meta()?.is_some_and(|meta| meta.cluster_time_ms < hold.until_ms))
 }
 
-pub(crate) fn fingerprint(rules: &RetentionRow) -> [u8; 32] {
-    blake3::hash(&rules.encode()).into()
+pub(crate) fn fingerprint(rules: &DeletionRules) -> [u8; 32] {
+    let mut encoded = rules.retention.encode();
+    encoded.extend(rules.expiry.iter().flat_map(|expiry| expiry.rule.encode()));
+    blake3::hash(&encoded).into()
 }

@@ -96,5 +96,7 @@ fn policy_parts(state: &impl ReadState, prefix: &str) -> Result<Parts, Error> {
     // The key keeps this flag apart from the one for schema 1.
     let scan = super::scan::setting_key(prefix);
     parts.extend(state.value(&scan)?.map(|value| Some([scan, value].concat())));
+    let expiry = super::expiry::expiry_key(prefix);
+    parts.extend(state.value(&expiry)?.map(|value| Some([expiry, value].concat())));
     Ok(parts)
 }

@@ -33,7 +33,7 @@ const CHANGES_MAX: u64 = 500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeletionCause {
-    /// No rule keeps the tag.
+    /// No retention rule keeps the tag, or it has expired, which also deletes its image.
     Retention,
     /// Nothing references the manifest.
     Untagged,
@@ -227,7 +227,7 @@ fn related_rules(view: &View, prefix: &str) -> Result<Vec<EvictionRule>, Error> 
     Ok(rules)
 }
 
-/// Selects the repositories that have retention rules, and are under `prefix` or have a size limit.
+/// Selects the repositories that have retention or expiry rules, and are under `prefix` or have a size limit.
 fn expiring_repositories(
     view: &View,
     prefix: &str,
@@ -235,9 +235,9 @@ fn expiring_repositories(
 ) -> Result<Vec<RepositoryName>, Error> {
     let mut repositories = Vec::new();
     for repository in names {
-        let (_, row) = view.retention(&repository)?;
-        let is_affected = covers(prefix, repository.as_str()) || row.retention.size_bytes.is_some();
-        if is_affected && row.retention.can_expire() {
+        let rules = view.deletion_rules(repository.as_str())?;
+        let is_affected = covers(prefix, repository.as_str()) || !rules.size_limits.is_empty();
+        if is_affected && rules.scan_prefix().is_some() {
             repositories.push(repository);
         }
     }

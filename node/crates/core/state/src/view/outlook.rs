@@ -1,4 +1,4 @@
-//! Tells for a page of tags whether each is immutable, and when retention will delete it.
+//! Tells for a page of tags whether each is immutable, and when retention or expiry will delete it.
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
@@ -6,6 +6,7 @@ use super::retention::RetentionScan;
 use super::{Error, View};
 use crate::apply::attached_tags::attached_image;
 use crate::apply::deployments::Deployments;
+use crate::apply::expiry::{ExpiryEvaluator, last_renewal};
 use crate::apply::immutability::Immutability;
 use crate::apply::retention::{RetentionEvaluator, last_push};
 use crate::apply::tag_rank::{Age, Rank};
@@ -21,10 +22,9 @@ use crate::table::undo::{is_held, last_restore};
 /// The tags that are read to find the newest ones.
 const RANKED_TAGS_MAX: usize = 4_000;
 
-/// When retention deletes a tag, if the rules stay and nothing is pushed or pulled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// When retention or expiry deletes a tag, if the rules stay and nothing is pushed or pulled. Sooner is less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TagExpiry {
-    Never,
     NextRun,
     After {
         remaining_ms: u64,
@@ -33,6 +33,7 @@ pub enum TagExpiry {
     WhenDisplaced,
     /// Only eviction can delete it, an import suspends retention, or the repository has too many tags to rank.
     Unknown,
+    Never,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,7 @@ struct Predictor<'a> {
     repository: &'a RepositoryName,
     rules: DeletionRules,
     evaluator: RetentionEvaluator,
+    patterns: ExpiryEvaluator,
     ranking: RetentionScan,
     is_ranking_complete: bool,
     can_evict: bool,
@@ -69,12 +71,13 @@ struct Predictor<'a> {
 impl<'a> Predictor<'a> {
     fn new(view: &'a View, repository: &'a RepositoryName) -> Result<Self, Error> {
         let rules = view.rows.deletion_rules(repository.as_str())?;
-        let can_expire = rules.retention.retention.can_expire_tags();
+        let can_expire = rules.retention.retention.can_expire_tags() || !rules.expiry.is_empty();
         Ok(Predictor {
             view,
             repository,
             rules,
             evaluator: RetentionEvaluator::new(&view.rows, repository)?,
+            patterns: ExpiryEvaluator::new(&view.rows, repository)?,
             ranking: RetentionScan::start(|| Ok(view.clone()), repository, RANKED_TAGS_MAX)?,
             is_ranking_complete: view.repository(repository)?.is_none_or(|row| row.tags <= RANKED_TAGS_MAX as u64),
             can_evict: !view.rows.eviction_rules_of(repository)?.is_empty(),
@@ -93,6 +96,40 @@ impl<'a> Predictor<'a> {
         if image.is_some() || is_deployed || self.rules.is_pinned(tag.as_str()) {
             return Ok(TagExpiry::Never);
         }
+        let both = [self.by_retention(tag, row)?, self.by_patterns(tag, row)?];
+        Ok(both.into_iter().min().unwrap_or(TagExpiry::Never))
+    }
+
+    fn by_patterns(&self, tag: &Tag, row: &TagRow) -> Result<TagExpiry, Error> {
+        let Predictor { view, repository, patterns, .. } = self;
+        let rules = patterns.rules_of(&view.rows, repository, (tag, row))?;
+        if rules.is_empty() || !Deployments::of(&view.rows, repository)?.of_manifest(&row.digest)?.is_empty() {
+            return Ok(TagExpiry::Never);
+        }
+        if view.rows.retention_suspended_by(repository)?.is_some() {
+            return Ok(TagExpiry::Unknown);
+        }
+        let rank = Rank::of(&view.rows, repository, tag, row)?;
+        if !rules.iter().all(|rule| self.ranking.is_displaced(rule.retention.last, &rank)) {
+            return Ok(if rank.age == Age::Unknown { TagExpiry::Never } else { self.when_displaced() });
+        }
+        if patterns.is_expired(&view.rows, repository, (tag, row), |_| true)? {
+            return Ok(TagExpiry::NextRun);
+        }
+        let renewed = last_renewal(&view.rows, repository, tag, row)?;
+        let mut remaining_ms = 0;
+        for rule in rules {
+            remaining_ms = remaining_ms.max(self.remaining_ms(rule.row(), renewed, &row.digest)?);
+        }
+        Ok(TagExpiry::After { remaining_ms })
+    }
+
+    fn when_displaced(&self) -> TagExpiry {
+        if self.is_ranking_complete { TagExpiry::WhenDisplaced } else { TagExpiry::Unknown }
+    }
+
+    fn by_retention(&self, tag: &Tag, row: &TagRow) -> Result<TagExpiry, Error> {
+        let Predictor { view, repository, evaluator, .. } = self;
         if !evaluator.retention.can_expire_tags() {
             let is_suspended = self.rules.retention.retention.can_expire_tags();
             return Ok(if self.can_evict || is_suspended { TagExpiry::Unknown } else { TagExpiry::Never });
@@ -103,19 +140,19 @@ impl<'a> Predictor<'a> {
             return Ok(if self.can_evict { TagExpiry::Unknown } else { TagExpiry::Never });
         }
         if !self.ranking.is_displaced(evaluator.retention.last, &rank) {
-            return Ok(if self.is_ranking_complete { TagExpiry::WhenDisplaced } else { TagExpiry::Unknown });
+            return Ok(self.when_displaced());
         }
         if !evaluator.should_keep_tag(&view.rows, repository, tag, row)? {
             return Ok(TagExpiry::NextRun);
         }
-        Ok(TagExpiry::After { remaining_ms: self.remaining_ms(pushed, &row.digest)? })
+        Ok(TagExpiry::After { remaining_ms: self.remaining_ms(evaluator.row(), pushed, &row.digest)? })
     }
 
     /// The time until the last period that keeps a tag has ended.
-    fn remaining_ms(&self, pushed: Revision, digest: &Digest) -> Result<u64, Error> {
+    fn remaining_ms(&self, rules: &RetentionRow, pushed: Revision, digest: &Digest) -> Result<u64, Error> {
         let Predictor { view, repository, .. } = self;
         let now_ms = view.cluster_time_ms()?;
-        let RetentionRow { retention, pulls_tracked_since_ms } = &self.rules.retention;
+        let RetentionRow { retention, pulls_tracked_since_ms } = rules;
         let sample = self.ages.get(self.ages.partition_point(|(_, sample)| sample.index < pushed));
         let pushed_at_ms = sample.map_or(now_ms, |(_, sample)| sample.time_ms);
         let mut end_ms = pushed_at_ms.saturating_add(retention.pushed_ms.max(retention.pulled_ms).unwrap_or(0));

@@ -7,7 +7,10 @@ use domain::{RegionId, RepositoryName, Tag};
 use super::{Error, View};
 use crate::apply::immutability::Immutability;
 use crate::apply::resident_placement;
-use crate::rows::{DeletionRules, OwnSettings, Placement, Policy, PolicyLayer, QuotaRow, RetentionRow, TeamPolicyRow};
+use crate::rows::{
+    DeletionRules, ExpiryRule, OwnSettings, Placement, Policy, PolicyLayer, QuotaRow, RetentionRow, TeamPolicyRow,
+};
+use crate::table::expiry::{ExpiryRow, expiry_key};
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::{FlagRow, schema1_key};
@@ -26,6 +29,7 @@ pub struct StoredPolicy {
     pub schema1: Option<bool>,
     pub strict_residency: Option<bool>,
     pub scan: Option<bool>,
+    pub expire: Option<Vec<ExpiryRule>>,
 }
 
 impl View {
@@ -44,6 +48,7 @@ impl View {
             schema1: self.rows.row(&schema1_key(prefix))?.map(is_on),
             strict_residency: self.rows.row(&space::residency(prefix))?.map(is_on),
             scan: self.rows.row(&setting_key(prefix))?.map(is_on),
+            expire: self.rows.row(&expiry_key(prefix))?.map(|ExpiryRow(rules)| rules),
         }))
     }
 

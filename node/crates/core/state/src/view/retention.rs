@@ -4,10 +4,12 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
 use crate::apply::attached_tags::attached_image;
+use crate::apply::expiry::ExpiryEvaluator;
 use crate::apply::retention::{RetentionEvaluator, is_referenced};
 use crate::apply::tag_rank::{Newest, Rank};
 use crate::command::ExpireRequest;
 use crate::rows::{Manifest, QuotaRow, Removal, Retention, RetentionRow, TagRow};
+use crate::table::expiry::{UseWindowsRow, use_windows_key};
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{RemovalRow, TimestampRow};
@@ -47,7 +49,18 @@ impl View {
     pub fn retentions(&self) -> Result<Vec<(String, RetentionRow)>, Error> {
         Ok(self.rows.all(Space::Retentions)?)
     }
-    /// Returns the shortest duration in any retention policy, eviction rule or trash entry.
+    /// Returns the prefix and the age of each expiry rule of operators and teams.
+    pub fn expiry_ages_ms(&self) -> Result<Vec<(String, u64)>, Error> {
+        let mut ages = Vec::new();
+        for is_team in [false, true] {
+            let rows: Vec<(String, UseWindowsRow)> = self.rows.list(&use_windows_key(is_team, ""), None, usize::MAX)?;
+            for (prefix, UseWindowsRow(windows)) in rows {
+                ages.extend(windows.iter().map(|window| (prefix.clone(), window.age_ms)));
+            }
+        }
+        Ok(ages)
+    }
+    /// Returns the shortest duration in any retention policy, expiry rule, eviction rule or trash entry.
     pub fn shortest_retention_ms(&self) -> Result<Option<u64>, Error> {
         let times = |(_, rules): (String, Retention)| [rules.pushed_ms, rules.pulled_ms, rules.untagged_ms];
         let unused = self.eviction_rules()?.into_iter().map(|rule| rule.limits.unused_ms);
@@ -57,6 +70,7 @@ impl View {
             .flat_map(times)
             .chain(unused)
             .flatten()
+            .chain(self.expiry_ages_ms()?.into_iter().map(|(_, age_ms)| age_ms))
             .chain(self.next_trash_period(0)?)
             .min())
     }
@@ -91,7 +105,7 @@ pub struct UntaggedManifest {
 pub struct RetentionCandidates {
     /// The newest N tags, which are always kept.
     pub newest: Vec<Tag>,
-    /// Tags that no rule keeps.
+    /// Tags that no retention rule keeps, or that have expired.
     pub tags: Vec<(Tag, TagRow)>,
     /// Unreferenced manifests that have expired or have no untagged mark yet.
     pub untagged: Vec<UntaggedManifest>,
@@ -181,11 +195,12 @@ impl RetentionScan {
         limit: usize,
     ) -> Result<RetentionCandidates, Error> {
         let evaluator = RetentionEvaluator::new(&read()?.rows, &self.repository)?;
+        let expiry = ExpiryEvaluator::new(&read()?.rows, &self.repository)?;
         self.has_more = false;
         let mut found = RetentionCandidates::default();
-        if evaluator.retention.can_expire() {
+        if evaluator.retention.can_expire() || expiry.has_rules() {
             found.newest = self.newest.iter().map(|rank| rank.tag.clone()).collect();
-            found.tags = self.scan_tags(&read, &evaluator, rows_max, limit)?;
+            found.tags = self.scan_tags(&read, &evaluator, &expiry, rows_max, limit)?;
         }
         if evaluator.retention.untagged_ms.is_some() {
             found.untagged = self.scan_manifests(&read, &evaluator, rows_max, limit)?;
@@ -202,6 +217,7 @@ impl RetentionScan {
         &mut self,
         read: &impl Fn() -> Result<View, Error>,
         evaluator: &RetentionEvaluator,
+        expiry: &ExpiryEvaluator,
         rows_max: usize,
         limit: usize,
     ) -> Result<Vec<(Tag, TagRow)>, Error> {
@@ -219,10 +235,12 @@ impl RetentionScan {
                 }
                 self.last_tag = Some(tag.clone());
                 let rank = Rank::of(&view.rows, &self.repository, &tag, &row)?;
+                let is_displaced = |last| rank.is_displaced_by(&self.newest, last);
                 if evaluator.should_delete_orphan(&view.rows, &self.repository, &tag, &row)? {
                     orphans.push((tag, row));
                 } else if self.is_displaced(evaluator.retention.last, &rank)
                     && !evaluator.should_keep_tag(&view.rows, &self.repository, &tag, &row)?
+                    || expiry.is_expired(&view.rows, &self.repository, (&tag, &row), is_displaced)?
                 {
                     expired.push((tag, row));
                 }

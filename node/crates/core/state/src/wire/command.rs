@@ -19,7 +19,9 @@ use super::fields::{
     read_repository, read_tag, report, required,
 };
 use super::members::{read_region_flag, region_flag};
-use super::retention::{expire, quota, read_expire, read_quota, read_retention, retention};
+use super::retention::{
+    expire, expiry_rules, quota, read_expire, read_expiry_rules, read_quota, read_retention, retention,
+};
 use crate::command::{
     Command, Inherit, ManifestChild, Precondition, Promotion, Proposal, ProposalSource, PutManifest, SetPolicy,
 };
@@ -260,6 +262,7 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         schema1,
         strict_residency,
         scan,
+        expire: new_expiry,
     } = set;
     log::SetPolicy {
         prefix: prefix.clone(),
@@ -284,6 +287,8 @@ fn set_policy(set: &SetPolicy) -> log::SetPolicy {
         inherit_residency: inherit.residency,
         scan: *scan,
         inherit_scan: inherit.scan,
+        expire: new_expiry.clone().map(|rules| log::ExpiryRules { rules: expiry_rules(rules) }),
+        inherit_expire: inherit.expire,
     }
 }
 
@@ -304,6 +309,7 @@ fn read_set_policy(message: log::SetPolicy) -> Result<SetPolicy, Error> {
         schema1: message.schema1,
         strict_residency: message.strict_residency,
         scan: message.scan,
+        expire: message.expire.map(|list| read_expiry_rules(list.rules)),
         inherit: Inherit {
             placement: message.inherit_placement,
             retention: message.inherit_retention,
@@ -314,6 +320,7 @@ fn read_set_policy(message: log::SetPolicy) -> Result<SetPolicy, Error> {
             immutable_tags: message.inherit_immutable_tags,
             residency: message.inherit_residency,
             scan: message.inherit_scan,
+            expire: message.inherit_expire,
         },
     })
 }

@@ -6,7 +6,7 @@ use proto::log;
 use super::Error;
 use super::fields::{digests, read_digests, read_repository, read_tag};
 use crate::command::ExpireRequest;
-use crate::rows::{Quota, Retention};
+use crate::rows::{ExpiryRule, Quota, Retention};
 
 pub(super) fn quota(value: &Quota) -> log::Quota {
     let Quota { bytes, manifests, tags, repositories } = *value;
@@ -26,6 +26,14 @@ pub(super) fn retention(value: &Retention) -> log::Retention {
 pub(super) fn read_retention(message: log::Retention) -> Retention {
     let log::Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = message;
     Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
+}
+
+pub(super) fn expiry_rules(rules: Vec<ExpiryRule>) -> Vec<log::ExpiryRule> {
+    rules.into_iter().map(|ExpiryRule { pattern, age_ms }| log::ExpiryRule { pattern, age_ms }).collect()
+}
+
+pub(super) fn read_expiry_rules(messages: Vec<log::ExpiryRule>) -> Vec<ExpiryRule> {
+    messages.into_iter().map(|log::ExpiryRule { pattern, age_ms }| ExpiryRule { pattern, age_ms }).collect()
 }
 
 pub(super) fn expire(value: &ExpireRequest) -> log::Expire {

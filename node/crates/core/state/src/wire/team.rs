@@ -5,7 +5,7 @@ use proto::log::{self, TeamReason as Reason};
 
 use super::Error;
 use super::fields::{invalid_field, read_repository};
-use super::retention::{read_retention, retention};
+use super::retention::{expiry_rules, read_expiry_rules, read_retention, retention};
 use crate::command::TeamChange;
 use crate::outcome::TeamRefusal;
 use crate::rows::{RefusedPush, TeamPolicy};
@@ -15,9 +15,11 @@ pub(super) fn change(value: &TeamChange) -> log::TeamChange {
         TeamChange::SetGroup { name, members } => {
             Change::SetGroup(log::SetTeamGroup { name, members: members.into_iter().collect() })
         }
-        TeamChange::SetPolicy { prefix, policy: TeamPolicy { immutable_tags, trash_ms, retention: rules, scan } } => {
+        TeamChange::SetPolicy { prefix, policy } => {
+            let TeamPolicy { immutable_tags, trash_ms, retention: rules, scan, expire } = policy;
+            let expire = expiry_rules(expire);
             let retention = rules.as_ref().map(retention);
-            Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention, scan })
+            Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention, scan, expire })
         }
         TeamChange::SetDescription { repository, text } => {
             Change::SetDescription(log::SetDescription { repository: repository.to_string(), text })
@@ -48,8 +50,10 @@ pub(super) fn read_change(message: log::TeamChange) -> Result<TeamChange, Error>
         Change::SetGroup(log::SetTeamGroup { name, members }) => {
             TeamChange::SetGroup { name, members: members.into_iter().collect() }
         }
-        Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention, scan }) => {
-            let policy = TeamPolicy { immutable_tags, trash_ms, retention: retention.map(read_retention), scan };
+        Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention, scan, expire }) => {
+            let expire = read_expiry_rules(expire);
+            let policy =
+                TeamPolicy { immutable_tags, trash_ms, retention: retention.map(read_retention), scan, expire };
             TeamChange::SetPolicy { prefix, policy }
         }
         Change::SetDescription(log::SetDescription { repository, text }) => {

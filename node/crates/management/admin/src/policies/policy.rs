@@ -10,7 +10,7 @@ use boxed::boxed;
 use consensus::{ProposeError, ReadConsistency};
 use domain::repository::prefix_argument;
 use domain::{RegionId, RepositoryName};
-use policy::{Setting, TeamSettings};
+use policy::{ExpiryRule, Setting, TeamSettings};
 use state::command::SetPolicy;
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Placement, PolicyLayer, Region};
@@ -22,7 +22,7 @@ pub use self::survey::dry_run;
 use crate::paging::keep_page;
 use crate::parse::parse_repository;
 use crate::policies::retention;
-use crate::types::{Policy, Problem, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy};
+use crate::types::{ExpiryRules, Policy, Problem, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy};
 use crate::{Error, ProblemCode, Services};
 
 /// Maximum number of prefixes that `status` lists for one kind of warning.
@@ -149,6 +149,7 @@ pub fn policies(
         let is_shown = |setting| name.is_some() || all.sets(prefix, setting);
         let placement = source(Setting::Placement).and_then(|source| placements.get(source));
         let retention_prefix = source(Setting::Retention).filter(|_| is_shown(Setting::Retention));
+        let expire = source(Setting::Expire).filter(|_| is_shown(Setting::Expire)).and(resolved.expire);
         let quotas = quotas.iter().filter(|(quota_prefix, _)| name.is_some() || quota_prefix == prefix);
         Ok(Policy {
             prefix: prefix.clone(),
@@ -160,6 +161,7 @@ pub fn policies(
             quotas: quotas.map(with_trash).collect::<Result<_, StateError>>()?,
             retention: retention_prefix.and(resolved.retention).map(Into::into),
             retention_prefix: retention_prefix.unwrap_or_default().to_owned(),
+            expire: expire.map(|rules| ExpiryRules { rules: ExpiryRule::convert(rules) }),
             placement_prefix: source(Setting::Placement).unwrap_or_default().to_owned(),
             trash_ms: source(Setting::Trash).and(resolved.trash_ms).filter(|_| !is_cached).or(default_trash_ms),
             trash_prefix: source(Setting::Trash).unwrap_or_default().to_owned(),
@@ -180,6 +182,7 @@ pub fn policies(
         default_trash_ms: all.default_trash_ms,
         // Without this, the CLI of 853f3a62 copies inherited values into each policy.
         inherits_all: true,
+        supports_expiry: true,
         effective: name.map(|name| effective_if_other(view, name.as_str(), &teams)).transpose()?.flatten(),
         teams: teams.into_iter().map(|layer| team_to_api(layer.prefix, team::to_settings(layer.settings))).collect(),
     })
@@ -212,8 +215,10 @@ pub(crate) fn effective_to_api(view: &View, prefix: &str) -> Result<TeamPolicy, 
     Ok(team_to_api(prefix.to_owned(), team::effective(view, prefix)?))
 }
 
-fn team_to_api(prefix: String, TeamSettings { immutable_tags, trash_ms, retention, scan }: TeamSettings) -> TeamPolicy {
-    TeamPolicy { prefix, immutable_tags, trash_ms, retention: retention.map(Into::into), scan }
+fn team_to_api(prefix: String, settings: TeamSettings) -> TeamPolicy {
+    let TeamSettings { immutable_tags, trash_ms, retention, expire, scan } = settings;
+    let retention = retention.map(Into::into);
+    TeamPolicy { prefix, immutable_tags, trash_ms, retention, expire: ExpiryRule::convert(expire), scan }
 }
 
 #[cfg(test)]

@@ -5,9 +5,11 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, RepositoryName, Revision};
+use itertools::Itertools as _;
+use policy::ExpiryRule as ApiExpiryRule;
 use runtime::{clock, spawn_blocking};
 use state::command::{Command, SetPolicy};
-use state::rows::{Policy, Quota, QuotaRow, Removal, RemovedItem, Retention, Usage};
+use state::rows::{ExpiryRule, Policy, Quota, QuotaRow, Removal, RemovedItem, Retention, Usage};
 use state::view::forecast::{ForecastItem, NextRun};
 use state::view::{Error as StateError, View};
 
@@ -110,6 +112,15 @@ pub(crate) fn rule_from_api(retention: ApiRetention) -> Retention {
 pub(crate) fn rule_to_api(retention: Retention) -> ApiRetention {
     let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
     ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
+}
+
+pub(crate) fn expiry_from_api(rules: Vec<ApiExpiryRule>) -> Vec<ExpiryRule> {
+    let sorted = rules.into_iter().sorted();
+    sorted.map(|ApiExpiryRule { pattern, age_ms }| ExpiryRule { pattern, age_ms }).collect()
+}
+
+pub(crate) fn expiry_to_api(rules: Vec<ExpiryRule>) -> Vec<ApiExpiryRule> {
+    rules.into_iter().map(|ExpiryRule { pattern, age_ms }| ApiExpiryRule { pattern, age_ms }).collect()
 }
 
 #[boxed]

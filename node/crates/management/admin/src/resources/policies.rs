@@ -1,4 +1,4 @@
-//! The policies of prefixes: durability, immutable tags, placement, quota, retention and trash.
+//! The policies of prefixes: durability, immutable tags, placement, quota, retention, expiry and trash.
 
 mod model;
 
@@ -13,7 +13,7 @@ use crate::policies::policy_changes::{authorize, subject, to_command};
 use crate::syntax::PREFIX;
 use crate::types::SetPolicyRequest;
 use crate::{Change, Context, Error, Listing, Operation, Page, Plan};
-pub use policy::{PolicySettings, QuotaLimits, RetentionRules};
+pub use policy::{ExpiryRule, PolicySettings, QuotaLimits, RetentionRules};
 
 pub use self::model::{InheritedValues, Policy, PolicyLayer, PolicyUsage, SetBy};
 
@@ -62,7 +62,7 @@ fn replaced(current: &Policies, prefix: &str, mut settings: PolicySettings) -> P
     wanted
 }
 
-/// True if the settings bring new retention rules, or take a region out of the placement.
+/// True if the settings bring new retention or expiry rules, or take a region out of the placement.
 #[boxed]
 pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySettings) -> Result<bool, Error> {
     context.authorize(Operation::PreviewChange)?;
@@ -72,7 +72,10 @@ pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySetti
     let current = context.blocking(reader(prefix.to_owned())).await?;
     let old = current.effective(prefix);
     let new = replaced(&current, prefix, settings).effective(prefix);
-    Ok(old.is_stored_outside(&new) || ![old.retention, RetentionRules::default()].contains(&new.retention))
+    let has_new_expiry = !new.expire.is_empty() && new.expire != old.expire;
+    Ok(old.is_stored_outside(&new)
+        || has_new_expiry
+        || ![old.retention, RetentionRules::default()].contains(&new.retention))
 }
 
 #[boxed]

@@ -1,7 +1,9 @@
 //! Lists each namespace's replication locations, quota, retention rules and protections.
 
 use api::Error;
-use api::resources::policies::{self, Policy, PolicyLayer, PolicyUsage, QuotaLimits, RetentionRules, SetBy};
+use api::resources::policies::{
+    self, ExpiryRule, Policy, PolicyLayer, PolicyUsage, QuotaLimits, RetentionRules, SetBy,
+};
 use maud::{Html, html};
 
 use super::policy_actions::{EDIT, NEW, REMOVE, describe_durability};
@@ -52,6 +54,10 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Html {
             td {
                 (retention(&effective.retention))
                 @if settings.retention.is_none() { span.sub { "inherited" } }
+                @if !effective.expire.is_empty() {
+                    (expiry(&effective.expire))
+                    @if settings.expire.is_none() { span.sub { "inherited" } }
+                }
             }
             td {
                 (parts::chips(&effective.immutable_tags))
@@ -89,13 +95,14 @@ pub(crate) fn layers_table(label: &str, layers: &[PolicyLayer]) -> Html {
                     @if settings.scan { span.sub { "Turns on scanning" } }
                 }
                 td { (settings.retention.as_ref().map_or_else(ui::none, retention)) }
+                td { (expiry(&settings.expire)) }
                 td { (parts::chips(&settings.immutable_tags)) }
                 td.nowrap { (settings.trash_ms.map_or_else(ui::none, trash)) }
             }
         }
     };
     let rows = html! { @for layer in layers { (layer_row(layer)) } };
-    ui::table(label, &["Namespace", "Set by", "Retention", "Immutable tags", "Trash"], rows)
+    ui::table(label, &["Namespace", "Set by", "Retention", "Expiry", "Immutable tags", "Trash"], rows)
 }
 
 pub(crate) fn trash(period_ms: u64) -> Html {
@@ -172,5 +179,12 @@ pub(crate) fn retention(
         }
         @if let Some(ms) = untagged_ms { span.sub { "untagged for " (ui::duration(*ms)) } }
         @if let Some(bytes) = size_bytes { span.sub { "evict above " (ui::size(*bytes)) } }
+    }
+}
+
+pub(crate) fn expiry(rules: &[ExpiryRule]) -> Html {
+    html! {
+        @if rules.is_empty() { (ui::none()) }
+        @for rule in rules { div { (ui::code(&rule.pattern)) " expires after " (ui::duration(rule.age_ms)) " unused" } }
     }
 }

@@ -1,6 +1,8 @@
 //! Creates, edits and removes policies.
 
-use api::resources::policies::{self, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules};
+use api::resources::policies::{
+    self, ExpiryRule, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules,
+};
 use api::{Access, Error, Operation, Resource};
 use domain::units::{exact_duration, exact_size};
 use itertools::Itertools as _;
@@ -60,6 +62,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         .fields(replication_fields(&settings, inherit, &parts::storage_regions(&request).await?))
         .fields(quota_fields(settings.quota.unwrap_or_default()))
         .fields(retention_fields(settings.retention.as_ref(), inherit))
+        .fields(expiry_fields(&settings, inherit.is_some()))
         .fields(protection_fields(&settings, inherit.is_some())))
 }
 
@@ -121,6 +124,31 @@ pub(crate) fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(
             .placeholder("No limit")
             .half(),
     ]
+}
+
+fn expiry_fields(settings: &PolicySettings, has_parent: bool) -> [Field; 2] {
+    let rules = settings.expire.as_deref().unwrap_or_default();
+    let field = expire_field(rules).placeholder(if has_parent { INHERIT.1 } else { "None" });
+    let is_exempt = has_parent && settings.expire == Some(Vec::new());
+    [expiry_heading(), if is_exempt { field.value("none") } else { field }]
+}
+
+pub(crate) fn expiry_heading() -> Field {
+    Field::heading("Expiry").help("A matching tag is deleted once it has been neither pushed nor used for its age.")
+}
+
+pub(crate) fn expire_field(rules: &[ExpiryRule]) -> Field {
+    Field::text("expire", "Expire tags")
+        .value(rules.iter().join(", "))
+        .help("Patterns and ages, such as `pr-*=7d, main-*=90d`, or `none`. The longest matching age counts.")
+}
+
+/// `None` if the field is blank.
+pub(crate) fn read_expiry(request: &PageRequest) -> Result<Option<Vec<ExpiryRule>>, Error> {
+    let items = input::words(request, "expire");
+    let invalid =
+        |reason| Error::invalid(format!("Expire tags: {reason}"), "enter rules such as `pr-*=7d, main-*=90d`");
+    (!items.is_empty()).then(|| ExpiryRule::parse_list(&items).map_err(invalid)).transpose()
 }
 
 pub(crate) fn immutable_tags_field(globs: &[String]) -> Field {
@@ -233,6 +261,7 @@ fn read_settings(request: &PageRequest) -> Result<PolicySettings, Error> {
             repositories: input::number(request, "repositories", "Repositories")?,
         }),
         retention: read_retention(request)?,
+        expire: read_expiry(request)?,
         trash_ms: read_trash(request)?,
         gc_grace_ms: input::duration_ms(request, "gc_grace", "GC grace period")?,
     })

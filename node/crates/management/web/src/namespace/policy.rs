@@ -1,4 +1,4 @@
-//! Shows and edits a team's retention, immutable tags and trash period, beside what operators have set.
+//! Shows and edits a team's retention, expiry, immutable tags and trash period, beside what operators have set.
 
 use api::resources::namespaces::NamespaceName;
 use api::resources::namespaces::policy::{
@@ -9,9 +9,10 @@ use api::{Access, Error, Operation, Resource};
 use maud::{Html, html};
 
 use super::frame;
-use crate::administration::policies::{layers_table, quota_gauges, retention, trash};
+use crate::administration::policies::{expiry, layers_table, quota_gauges, retention, trash};
 use crate::administration::policy_actions::{
-    describe_durability, immutable_tags_field, read_retention, read_trash, retention_fields, trash_field,
+    describe_durability, expire_field, expiry_heading, immutable_tags_field, read_expiry, read_retention, read_trash,
+    retention_fields, trash_field,
 };
 use crate::administration::{input, parts};
 use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
@@ -57,6 +58,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
 fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Html {
     ui::facts([
         ("Retention", retention(&effective.retention.clone().unwrap_or_default())),
+        ("Expiry", expiry(&effective.expire)),
         ("Immutable tags", parts::chips(&effective.immutable_tags)),
         ("Trash", trash(effective.trash_ms.unwrap_or(0))),
         ("Scanning", html! { @if effective.scan { "On" } @else { "Off" } }),
@@ -70,6 +72,7 @@ fn own(settings: &TeamSettings) -> Html {
     }
     ui::facts([
         ("Retention", settings.retention.as_ref().map_or_else(ui::none, retention)),
+        ("Expiry", expiry(&settings.expire)),
         ("Immutable tags", parts::chips(&settings.immutable_tags)),
         ("Trash", settings.trash_ms.map_or_else(ui::none, trash)),
         ("Scanning", html! { @if settings.scan { "On" } @else { (ui::none()) } }),
@@ -116,6 +119,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
     }
     Ok(form
         .fields(retention_fields(settings.retention.as_ref(), Some(("", "As inherited"))))
+        .fields([expiry_heading(), expire_field(&settings.expire).placeholder("As inherited")])
         .field(Field::heading("Protection"))
         .field(immutable_tags_field(&settings.immutable_tags).placeholder("As inherited"))
         .field(trash_field(settings.trash_ms).placeholder("As inherited"))
@@ -124,7 +128,8 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
 
 /// Removing a team's rules can also delete images, because the inherited ones may keep fewer.
 fn may_delete_more(stored: &TeamSettings, entered: &TeamSettings) -> bool {
-    entered.retention != stored.retention && entered.retention != Some(RetentionRules::default())
+    entered.expire != stored.expire
+        || entered.retention != stored.retention && entered.retention != Some(RetentionRules::default())
 }
 
 fn read_settings(request: &PageRequest) -> Result<TeamSettings, Error> {
@@ -132,6 +137,7 @@ fn read_settings(request: &PageRequest) -> Result<TeamSettings, Error> {
         immutable_tags: input::words(request, "immutable_tags"),
         trash_ms: read_trash(request)?,
         retention: read_retention(request)?,
+        expire: read_expiry(request)?.unwrap_or_default(),
         scan: request.is_checked("scan"),
     })
 }

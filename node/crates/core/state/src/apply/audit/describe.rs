@@ -11,7 +11,7 @@ use domain::{MemberId, RegionId};
 
 use crate::apply::ApplyContext;
 use crate::command::MemberFlag::{Cordoned, LeaseExcluded, Paused};
-use crate::command::details::{prefix_or_all, retention_details};
+use crate::command::details::{describe_expiry, prefix_or_all, retention_details};
 use crate::command::{
     AuthChange, Command, ConsensusChange, DnsChange, EventsChange, LoginFailures, NewNode, PutManifest, SetPolicy,
     SetPrincipal, TrashChange, WebhookChange,
@@ -409,6 +409,8 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
         .with_optional("inherit-residency", change.inherit.residency.then_some(true))
         .with_optional("inherit-placement", change.inherit.placement.then_some(true))
         .with_optional("inherit-retention", change.inherit.retention.then_some(true))
+        .with_optional("expire", change.expire.as_deref().map(describe_expiry))
+        .with_optional("inherit-expire", change.inherit.expire.then_some(true))
         .with_optional("inherit-trash", change.inherit.trash.then_some(true));
     if let Some(placement) = placement {
         let regions = match placement {

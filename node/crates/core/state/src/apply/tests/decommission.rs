@@ -347,6 +347,7 @@ fn leaving_region_does_not_count_for_durability() {
         schema1: None,
         strict_residency: None,
         scan: None,
+        expire: None,
         prefix: String::new(),
         durability: Some(Durability::AtLeast(3)),
         sparse: None,

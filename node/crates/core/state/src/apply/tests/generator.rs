@@ -21,7 +21,7 @@ use crate::command::{
 };
 use crate::level::FORMAT_LEVEL;
 use crate::rows::{
-    Actions, AuditRetention, DnsKey, Grant, MemberState, Placement, PlacementMove, Quota, Retention, Store,
+    Actions, AuditRetention, DnsKey, ExpiryRule, Grant, MemberState, Placement, PlacementMove, Quota, Retention, Store,
     TokenPurpose,
 };
 use crate::view::View;
@@ -517,6 +517,13 @@ impl CommandGenerator {
             size_bytes: self.rng.one_in(3).then_some(4_000),
         };
         self.rng.one_in(4).then_some(retention)
+    }
+
+    fn expiry_rules(&mut self) -> Vec<ExpiryRule> {
+        let count = self.rng.below(3);
+        let rule =
+            |pattern: &&str| ExpiryRule { pattern: (*pattern).to_owned(), age_ms: 1 + self.rng.below(600_000) as u64 };
+        ["*", "r?"].iter().take(count).map(rule).collect()
     }
 
     fn placement(&mut self) -> Option<Placement> {

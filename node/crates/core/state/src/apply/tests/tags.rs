@@ -90,6 +90,7 @@ fn immutable_tag_cannot_be_moved_or_deleted() {
         schema1: None,
         strict_residency: None,
         scan: None,
+        expire: None,
         prefix: "r".to_owned(),
         durability: None,
         sparse: None,

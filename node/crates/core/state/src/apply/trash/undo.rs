@@ -73,13 +73,14 @@ impl ApplyContext<'_> {
     /// Keeps the rules that deleted an image from deleting it again at once. Counting it as a new push would make them
     /// delete other images instead.
     pub(super) fn hold(&mut self, repository: &RepositoryName, digest: &Digest, period_ms: u64) -> Result<(), Error> {
-        let (_, row) = self.state.effective_retention(repository.as_str())?;
-        let rules = &row.retention;
-        let ages = [rules.pushed_ms, rules.pulled_ms, rules.untagged_ms];
+        let rules = self.state.deletion_rules(repository.as_str())?;
+        let retention = &rules.retention.retention;
+        let expiry_ms = rules.expiry.iter().map(|expiry| expiry.rule.age_ms).max();
+        let ages = [retention.pushed_ms, retention.pulled_ms, retention.untagged_ms, expiry_ms];
         let hold_ms = ages.into_iter().flatten().fold(period_ms, u64::max);
         // Cluster time lags by up to one tick.
         let until_ms = (self.now_ms() + self.rules.tick_ms_max).saturating_add(hold_ms);
-        self.mark_restored(repository, digest, Some(Hold { until_ms, rules: fingerprint(&row) }))
+        self.mark_restored(repository, digest, Some(Hold { until_ms, rules: fingerprint(&rules) }))
     }
 
     fn mark_restored(&mut self, repository: &RepositoryName, digest: &Digest, hold: Option<Hold>) -> Result<(), Error> {

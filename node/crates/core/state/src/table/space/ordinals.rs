@@ -140,6 +140,10 @@ pub(crate) enum Space {
     GrantAuthors = 0x58,
     /// `{}` → earlier names of the zone that are still served.
     DnsFormerNames = 0x59,
+    /// `prefix` → the operators' expiry rules.
+    Expiries = 0x5e,
+    /// `1 for a team, or else 0 ‖ prefix` → since when uses have been recorded for its expiry rules.
+    UseWindows = 0x5f,
     /// `revision` → events of that log entry.
     Events = 0x60,
     /// `{}` → event log settings and counters. `prefix` → the kinds that team webhooks subscribe to.

@@ -12,7 +12,7 @@ fn changes() -> [(&'static str, TeamChange); 10] {
     let text = str::to_owned;
     let repository = RepositoryName::parse("a").unwrap();
     let retention = Some(Retention { last: Some(2), size_bytes: Some(7), ..Retention::default() });
-    let policy = TeamPolicy { immutable_tags: vec![text("v*")], trash_ms: Some(5), retention, scan: false };
+    let policy = TeamPolicy { immutable_tags: vec![text("v*")], trash_ms: Some(5), retention, ..TeamPolicy::default() };
     let push = RefusedPush {
         repository: repository.clone(),
         reference: text("t"),

@@ -137,6 +137,7 @@ fn cluster() -> Vec<(&'static str, Command)> {
                 schema1: None,
                 strict_residency: None,
                 scan: None,
+                expire: None,
                 prefix: "team".to_owned(),
                 durability: Some(Durability::All),
                 sparse: Some(false),

@@ -49,6 +49,7 @@ pub fn read(view: &View, prefixes: &[&str]) -> Result<Policies, StateError> {
             strict_residency: stored.strict_residency,
             quota: stored.quota.map(|row| limits(row.allowed)),
             retention: stored.retention.map(|row| retention::rule_to_api(row.retention).into()),
+            expire: stored.expire.map(retention::expiry_to_api),
             trash_ms: trash_ms.filter(|_| trash_prefix == prefix),
             scan: stored.scan,
             gc_grace_ms: meta.as_ref().filter(|_| prefix.is_empty()).map(|meta| meta.gc_grace_ms),
@@ -94,6 +95,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
         immutable_tags: inherits(Setting::ImmutableTags),
         residency: inherits(Setting::Residency),
         scan: inherits(Setting::Scan),
+        expire: inherits(Setting::Expire),
     };
     Ok(SetPolicy {
         prefix: prefix.clone(),
@@ -110,6 +112,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
         schema1: named.schema1,
         strict_residency: named.strict_residency,
         scan: named.scan,
+        expire: named.expire.map(retention::expiry_from_api),
     })
 }
 

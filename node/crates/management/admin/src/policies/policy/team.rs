@@ -1,26 +1,29 @@
 //! Reads and sets the policy of a team, and explains where other policies overrule it.
 
 use domain::units::exact_duration;
+use itertools::Itertools as _;
 use policy::{PolicySettings, Setting, TeamSettings, describe_prefix, is_within};
 use state::command::{Command, TeamChange};
 use state::glob;
-use state::rows::{Authority, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
+use state::rows::{Authority, ExpiryRule, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
 use state::view::{Error as StateError, View};
 
 use crate::parse::parse_repository;
-use crate::policies::retention::{rule_from_api, rule_to_api};
+use crate::policies::retention::{expiry_from_api, expiry_to_api, rule_from_api, rule_to_api};
 use crate::types::SetPolicyRequest;
 use crate::{Context, Error, Operation};
 
 /// The prefixes of operators, and of teams, that are listed below a namespace.
 const BELOW_MAX: usize = 100;
 
-pub fn to_settings(TeamPolicy { immutable_tags, trash_ms, retention, scan }: TeamPolicy) -> TeamSettings {
-    TeamSettings { immutable_tags, trash_ms, retention: retention.map(|rules| rule_to_api(rules).into()), scan }
+pub fn to_settings(TeamPolicy { immutable_tags, trash_ms, retention, scan, expire }: TeamPolicy) -> TeamSettings {
+    let retention = retention.map(|rules| rule_to_api(rules).into());
+    TeamSettings { immutable_tags, trash_ms, retention, expire: expiry_to_api(expire), scan }
 }
 
-fn to_row(TeamSettings { immutable_tags, trash_ms, retention, scan }: TeamSettings) -> TeamPolicy {
-    TeamPolicy { immutable_tags, trash_ms, retention: retention.map(|rules| rule_from_api(rules.into())), scan }
+fn to_row(TeamSettings { immutable_tags, trash_ms, retention, expire, scan }: TeamSettings) -> TeamPolicy {
+    let retention = retention.map(|rules| rule_from_api(rules.into()));
+    TeamPolicy { immutable_tags, trash_ms, retention, scan, expire: expiry_from_api(expire) }
 }
 
 /// What the team has set on exactly this namespace.
@@ -31,11 +34,14 @@ pub fn own(view: &View, namespace: &str) -> Result<TeamSettings, StateError> {
 /// What applies in the namespace, from all policies together.
 pub fn effective(view: &View, namespace: &str) -> Result<TeamSettings, StateError> {
     let rules = view.deletion_rules(namespace)?;
+    let expire = rules.expiry.into_iter().map(|expiry| expiry.rule);
+    let longest_first = expire.sorted_by_key(|rule| (rule.pattern.clone(), std::cmp::Reverse(rule.age_ms)));
     Ok(to_settings(TeamPolicy {
         immutable_tags: rules.immutable.to_vec(),
         trash_ms: Some(rules.trash_ms),
         retention: Some(rules.retention.retention),
         scan: view.is_scanning(namespace)?,
+        expire: longest_first.unique_by(|rule| rule.pattern.clone()).collect(),
     }))
 }
 
@@ -70,6 +76,7 @@ fn merge(layers: impl Iterator<Item = PolicyLayer>) -> Vec<PolicyLayer> {
         settings.immutable_tags.extend(layer.settings.immutable_tags);
         settings.trash_ms = settings.trash_ms.or(layer.settings.trash_ms);
         settings.retention = settings.retention.take().or(layer.settings.retention);
+        settings.expire.extend(layer.settings.expire);
     }
     merged
 }
@@ -173,7 +180,7 @@ pub(crate) fn authorize(context: &Context, request: &SetPolicyRequest, operation
     if context.may(Operation::SetPolicy) {
         return Err(Error::invalid(message, "set it without --team"));
     }
-    let hint = "a team's policy has only immutable tags, retention, a trash period and scanning";
+    let hint = "a team's policy has only immutable tags, retention, expiry, a trash period and scanning";
     Err(context.denied(format!("{message}, which needs the role `operate`"), hint))
 }
 
@@ -226,6 +233,7 @@ fn conflicts(team: &PolicyLayer, layer: &PolicyLayer) -> Vec<(Setting, String)> 
         found.push((Setting::Trash, format!("`trash={asked}` keeps less than `trash={}` in", exact_duration(least))));
     }
     found.extend(retention_conflict(team, layer).map(|reason| (Setting::Retention, reason)));
+    found.extend(expiry_conflict(team, layer).map(|reason| (Setting::Expire, reason)));
     let owner = if layer.is_team { "the team policy" } else { "the operators' policy" };
     let source = format!("{owner} for {}", describe_prefix(&layer.prefix));
     found.into_iter().map(|(setting, reason)| (setting, format!("{reason} {source}"))).collect()
@@ -256,6 +264,22 @@ fn retention_conflict(team: &PolicyLayer, layer: &PolicyLayer) -> Option<String>
     }
     let glob = overruled_exclusion(&wanted.matching, &higher.matching)?;
     Some(format!("`{glob}` excludes tags that are kept by"))
+}
+
+/// Like [`retention_conflict`]. A pattern conflicts only if a longer age applies to all of its tags.
+fn expiry_conflict(team: &PolicyLayer, layer: &PolicyLayer) -> Option<String> {
+    let wanted = &team.settings.expire;
+    if layer.is_hold() && !wanted.is_empty() {
+        return Some("expiry would delete images, but everything is kept by".to_owned());
+    }
+    // A `?` does not match every text that a `*` does.
+    let covers = |wider: &ExpiryRule, rule: &ExpiryRule| {
+        wider.pattern == rule.pattern || !wider.pattern.contains('?') && wider.matches(&rule.pattern)
+    };
+    let mut pairs = wanted.iter().cartesian_product(&layer.settings.expire);
+    let (asked, least) = pairs.find(|(asked, least)| asked.age_ms < least.age_ms && covers(least, asked))?;
+    let [asked, least] = [asked, least].map(|rule| format!("{}={}", rule.pattern, exact_duration(rule.age_ms)));
+    Some(format!("`{asked}` keeps less than `{least}` in"))
 }
 
 /// Both values, if both are set and `asked` is lower.
@@ -305,6 +329,26 @@ mod tests {
         ] {
             let found = conflicts(&team(retention(wanted)), &PolicyLayer::of_operators(prefix, retention(higher)));
             assert_eq!(!found.is_empty(), is_conflict, "{wanted} under {higher} on `{prefix}`: {found:?}");
+        }
+    }
+
+    #[test]
+    fn expiry_conflicts_with_a_hold_and_with_a_longer_age_for_all_its_tags() {
+        let expiry = |text: &str| {
+            let expire = policy::ExpiryRule::parse_list(&[text.to_owned()]).unwrap();
+            to_row(TeamSettings { expire, ..TeamSettings::default() })
+        };
+        for (higher, wanted, is_conflict) in [
+            (expiry("pr-*=7d"), "pr-*=1d", true),
+            (expiry("pr-*=7d"), "pr-1?=1d", true),
+            (expiry("pr-*=7d"), "pr-*=30d,main-*=1d", false),
+            (expiry("pr-*=7d"), "*=1d", false),
+            (expiry("pr-?=7d"), "pr-*=1d", false),
+            (retention("none"), "pr-*=1d", true),
+            (retention("last=5"), "pr-*=1d", false),
+        ] {
+            let found = conflicts(&team(expiry(wanted)), &PolicyLayer::of_operators("a", higher));
+            assert_eq!(!found.is_empty(), is_conflict, "{wanted}: {found:?}");
         }
     }
 

@@ -81,12 +81,14 @@ prop_compose! {
         placement in weighted(0.4, subsequence(words("paris tokyo"), 0..=2)),
         quota in weighted(0.4, select(words("none 1GB"))),
         retention in weighted(0.4, select(words("none last=1 size=1MB"))),
+        expire in weighted(0.4, select(words("none a*=1d a*=2d,b=1d"))),
         trash_ms in weighted(0.4, select(vec![0, 5_000])),
     ) -> PolicySettings {
         PolicySettings {
             strict_residency: strict_residency.filter(|_| placement.as_ref().is_some_and(|names| !names.is_empty())),
             quota: quota.map(|text| QuotaLimits::parse(&text).unwrap()),
             retention: retention.map(|text| RetentionRules::parse(&text).unwrap()),
+            expire: expire.map(|text| ExpiryRule::parse_list(&[text]).unwrap()),
             durability, sparse, schema1, immutable_tags, placement, trash_ms, scan, gc_grace_ms: None,
         }
     }
@@ -105,6 +107,12 @@ fn enforced(view: &View, name: &str) -> EffectivePolicy {
         strict_residency: view.residency(name).unwrap().1,
         retention: retention::rule_to_api(view.retention(&repository).unwrap().1.retention).into(),
         trash_ms: view.trash_period(name).unwrap().1.unwrap_or(view.deletion_rules(name).unwrap().trash_ms),
+        expire: view
+            .policy_layers(name)
+            .unwrap()
+            .into_iter()
+            .flat_map(|layer| retention::expiry_to_api(layer.settings.expire))
+            .collect(),
         scan: view.scan_setting(name).unwrap().1,
     }
 }

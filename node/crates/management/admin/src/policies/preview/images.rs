@@ -7,7 +7,7 @@ use health::units::count;
 use itertools::Itertools as _;
 use policy::RiskKind;
 use proto::admin::PlannedDeletion;
-use state::rows::TagRow;
+use state::rows::{DeletionRules, TagRow};
 use state::view::forecast::{DeletionCause, DeletionOutcome, ForecastItem};
 use state::view::{Error, View};
 
@@ -48,7 +48,8 @@ pub(super) fn add_deletions(
     findings.freed.extend(manifests.map(|(_, deletion, freed)| (deletion.clone(), *freed)));
     let expired = deletions.iter().filter(|(_, deletion, _)| deletion.cause == "retention");
     for repository in expired.map(|(_, deletion, _)| &deletion.repository).unique() {
-        if after.deletion_rules(repository)?.retention.retention.untagged_ms.is_none() {
+        let rules = after.deletion_rules(repository)?.retention.retention;
+        if rules.can_expire_tags() && rules.untagged_ms.is_none() {
             findings.keeping_untagged.insert(repository.clone());
         }
     }
@@ -69,7 +70,23 @@ fn is_sooner(before: &View, after: &View, item: &ForecastItem) -> Result<bool, E
         let untagged_ms = rules.untagged_ms.filter(|_| item.tag.is_none());
         Ok([rules.pushed_ms, rules.pulled_ms, untagged_ms, view.unused_limit_ms(&item.repository)?])
     };
-    Ok(periods(after)?.into_iter().zip(periods(before)?).any(|(new, old)| new < old))
+    Ok(periods(after)?.into_iter().zip(periods(before)?).any(|(new, old)| new < old)
+        || expires_sooner(before, after, item)?)
+}
+
+/// True if the tag, or a tag of the manifest, gets its first expiry age, or a shorter one.
+fn expires_sooner(before: &View, after: &View, item: &ForecastItem) -> Result<bool, Error> {
+    let old = before.deletion_rules(item.repository.as_str())?;
+    let new = after.deletion_rules(item.repository.as_str())?;
+    if old.expiry == new.expiry {
+        return Ok(false);
+    }
+    let tags = match &item.tag {
+        Some(tag) => vec![tag.clone()],
+        None => after.tags_of(&item.repository, &item.digest, PAGE_SIZE)?,
+    };
+    let age_ms = |rules: &DeletionRules, tag: &Tag| rules.expiry_age_ms(tag.as_str()).unwrap_or(u64::MAX);
+    Ok(tags.iter().any(|tag| age_ms(&new, tag) < age_ms(&old, tag)))
 }
 
 fn describe(view: &View, item: &ForecastItem) -> Result<PlannedDeletion, Error> {

@@ -1,6 +1,7 @@
 //! Warns about settings that are valid, but have no effect where they are set.
 
-use policy::{PolicySettings, ancestors, describe_prefix, is_within};
+use policy::{ExpiryRule, PolicySettings, ancestors, describe_prefix, is_within};
+use state::rows::PolicyLayer;
 use state::view::{Error, View};
 
 use crate::visibility::Visibility;
@@ -23,6 +24,7 @@ pub(super) fn warnings(
     {
         found.push("retention has no effect on tags, because `*` keeps all of them".to_owned());
     }
+    found.extend(expiry_limits(view, prefix, named.expire.as_deref().unwrap_or_default())?);
     if named.scan == Some(true) && view.scan_database()?.active.is_none() {
         found.push("scanning has no effect until an advisory database is active".to_owned());
     }
@@ -30,6 +32,27 @@ pub(super) fn warnings(
         found.push("turning scanning off has no effect while a gate or a team policy scans".to_owned());
     }
     Ok(found.iter().map(|text| format!("{}: {text}", describe_prefix(prefix))).collect())
+}
+
+/// Says where holds, protected names and the retention of other authors take precedence over new expiry rules.
+fn expiry_limits(view: &View, prefix: &str, named: &[ExpiryRule]) -> Result<Vec<String>, Error> {
+    if named.is_empty() {
+        return Ok(Vec::new());
+    }
+    let layers = PolicyLayer::resolve(&view.policy_layers(prefix)?);
+    if let Some(hold) = layers.iter().find(|layer| layer.is_hold()) {
+        return Ok(vec![format!("expiry has no effect, because `retention none` on `{}` is a hold", hold.prefix)]);
+    }
+    let rules = view.deletion_rules(prefix)?;
+    let pinned = named.iter().filter(|rule| rules.is_pinned(&rule.pattern));
+    let mut found =
+        Vec::from_iter(pinned.map(|rule| {
+            format!("`{rule}` does not delete tags that are immutable or that retention's `matching` keeps")
+        }));
+    if rules.expiry.iter().any(|expiry| expiry.prefix == prefix && expiry.floor.can_expire()) {
+        found.push("expiry does not delete what the retention rules of operators or of another team keep".to_owned());
+    }
+    Ok(found)
 }
 
 /// The settings of operators that a team policy on the same prefix or on a parent exceeds.
@@ -42,6 +65,7 @@ pub(super) fn under_teams(view: &View, prefix: &str, named: &PolicySettings) -> 
             ("trash", named.trash_ms.is_some_and(|ms| ms < rules.trash_ms) && own.trash_ms == Some(rules.trash_ms)),
             ("immutable-tags", named.immutable_tags.is_some() && !own.immutable_tags.is_empty()),
             ("retention", named.retention.is_some() && own.retention.is_some()),
+            ("expire", named.expire.is_some() && !own.expire.is_empty()),
         ] {
             let warning = format!("`{setting}` of the team policy for `{}` applies too", team.prefix);
             found.extend(is_exceeded.then_some(warning));
@@ -92,6 +116,7 @@ pub(super) fn in_caches(view: &View, prefix: &str, named: &PolicySettings) -> Re
             ("sparse", is_inside && named.sparse == Some(false), "it stores a manifest before its layers"),
             ("quota", is_above && named.quota.is_some_and(|quota| !quota.entries().is_empty()), not_inherited),
             ("retention", is_above && named.retention.iter().any(|rules| !rules.entries().is_empty()), not_inherited),
+            ("expire", is_above && named.expire.iter().any(|rules| !rules.is_empty()), not_inherited),
             ("immutable-tags", is_above && named.immutable_tags.iter().any(|globs| !globs.is_empty()), not_inherited),
             ("durability", is_above && named.durability.iter().any(|level| level != "local"), not_inherited),
         ] {

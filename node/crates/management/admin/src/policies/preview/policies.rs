@@ -54,9 +54,13 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
         findings.warnings.extend(ineffective::under_teams(&after, &request.prefix, &named)?);
     }
     let has_new_rules = |name: &str| {
-        let [was, is] = [&old, &new].map(|all| all.source(name, Setting::Retention));
-        let is_named = requests.iter().any(|request| request.retention.is_some() && is == Some(&request.prefix));
-        is_named || was != is || old.resolved(name).differs(&new.resolved(name), &Setting::DELETION)
+        let has_new_source = |setting: Setting| {
+            let [was, is] = [&old, &new].map(|all| all.source(name, setting));
+            let mut at_source = requests.iter().filter(|request| is == Some(&request.prefix));
+            was != is || at_source.any(|request| PolicySettings::from_request(request).has(setting))
+        };
+        [Setting::Retention, Setting::Expire].into_iter().any(has_new_source)
+            || old.resolved(name).differs(&new.resolved(name), &Setting::DELETION)
     };
     let changed: BTreeSet<&str> = old.prefixes_with(&new).filter(|prefix| has_new_rules(prefix)).collect();
     for prefix in outermost(&changed) {

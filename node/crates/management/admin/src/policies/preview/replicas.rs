@@ -29,7 +29,7 @@ pub(super) fn add_effects(findings: &mut Findings, view: &View, old: &Policies, 
     };
     findings.targets.extend(changed(&[Setting::Placement]).iter().flat_map(|prefix| new.effective(prefix).placement));
     let moved = changed(&[Setting::Placement, Setting::Durability]);
-    let retained = changed(&[Setting::Retention]);
+    let retained = changed(&[Setting::Retention, Setting::Expire]);
     let mut counts = BTreeMap::<&str, u64>::new();
     let mut blob_entries = Vec::new();
     for repository in list_repositories(findings, view, &outermost(&(&moved | &retained)))? {
@@ -54,7 +54,9 @@ pub(super) fn add_effects(findings: &mut Findings, view: &View, old: &Policies, 
     for (prefix, repositories) in counts {
         let finish = |totals: ScanTotals| PreviewPolicyResponse { revision, repositories, ..totals.finish(&regions) };
         let replicas = totals.remove(prefix).map(finish);
-        let new_retention = retained.contains(prefix) && new.effective(prefix).retention != RetentionRules::default();
+        let rules = new.effective(prefix);
+        let has_rules = rules.retention != RetentionRules::default() || !rules.expire.is_empty();
+        let new_retention = retained.contains(prefix) && has_rules;
         if new_retention || replicas.is_some() {
             findings.effects.push(PrefixEffect { prefix: prefix.to_owned(), repositories, new_retention, replicas });
         }

@@ -13,7 +13,7 @@ pub(super) fn preview(view: &View, request: &registry::retag::Request) -> Result
     let mut findings = Findings::new(view);
     findings.adds_images = true;
     let rules = view.deletion_rules(request.target.as_str())?;
-    if rules.size_limits.is_empty() && rules.retention.retention == Retention::default() {
+    if rules.size_limits.is_empty() && rules.expiry.is_empty() && rules.retention.retention == Retention::default() {
         return Ok(findings);
     }
     // The copy of the state has no evidence of signatures or scans, so it must do without the gates.

@@ -50,7 +50,7 @@ fn affected_prefix(view: &View, repository: &RepositoryName, change: &TrashChang
     let rules = view.deletion_rules(repository.as_str())?;
     let has_rules = match change {
         TrashChange::DeleteTags { .. } => rules.retention.retention.untagged_ms.is_some(),
-        _ => rules.retention.retention != Retention::default(),
+        _ => rules.retention.retention != Retention::default() || !rules.expiry.is_empty(),
     };
     let widest_limit = rules.size_limits.into_iter().map(|(prefix, _)| prefix).min_by_key(String::len);
     Ok(has_rules.then(|| widest_limit.unwrap_or_else(|| repository.to_string())))

@@ -12,7 +12,7 @@ use state::view::{Error, View};
 use super::scan::{Findings, ITEMS_MAX};
 
 const MIRRORED: &str = "a mirror copies these images to another registry, and their use there cannot be seen";
-const SILENT: &str = "an edge site is silent, so `pulled` and `untagged` stop counting until it reports or is removed";
+const SILENT: &str = "an edge site is silent, so expiry, `pulled` and `untagged` wait until it reports or is removed";
 
 /// Names the deployed images under `prefix`, in the repositories where `has_new_rules`.
 pub(super) fn add_deployed(

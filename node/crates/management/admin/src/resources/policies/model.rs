@@ -59,7 +59,7 @@ pub enum SetBy {
     Team,
 }
 
-/// The immutable tags, trash period and retention that operators, or a team, have set on one prefix.
+/// The immutable tags, trash period, retention and expiry that operators, or a team, have set on one prefix.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct PolicyLayer {
     pub prefix: String,
@@ -127,7 +127,7 @@ impl PolicyRows {
         let mut settings = own.clone();
         settings.fill(Setting::COPIED, &parent);
         if prefix.is_empty() {
-            settings.fill([Setting::Placement, Setting::Retention], &parent);
+            settings.fill([Setting::Placement, Setting::Retention, Setting::Expire], &parent);
         }
         let quota = context.view().stored_policy(prefix)?.and_then(|stored| stored.quota);
         Ok(Policy {

@@ -28,6 +28,7 @@ impl CommandGenerator {
                 schema1: Some(!self.rng.one_in(3)),
                 strict_residency: self.rng.one_in(4).then(|| self.rng.one_in(2)),
                 scan: self.rng.one_in(2).then(|| self.rng.one_in(2)),
+                expire: self.rng.one_in(3).then(|| self.expiry_rules()),
                 inherit: Inherit {
                     placement: self.rng.one_in(3),
                     retention: self.rng.one_in(6),
@@ -38,6 +39,7 @@ impl CommandGenerator {
                     immutable_tags: self.rng.one_in(4),
                     residency: self.rng.one_in(4),
                     scan: self.rng.one_in(8),
+                    expire: self.rng.one_in(8),
                 },
                 ..policy(["", "team", "a"][self.rng.below(3)])
             }),

@@ -60,6 +60,7 @@ impl CommandGenerator {
             trash_ms: self.rng.one_in(2).then_some(900_000),
             retention: self.rng.one_in(2).then_some(retention),
             scan: self.rng.one_in(4),
+            expire: if self.rng.one_in(3) { self.expiry_rules() } else { Vec::new() },
         }
     }
 
