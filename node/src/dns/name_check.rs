@@ -1,29 +1,24 @@
 //! Checks the registry's name as a client meets it. A few nodes do so in the background, for the status and for
 //! certificate orders, and every node does for `doctor`.
 
-mod findings;
 mod survey;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use admin::Services;
-use admin::types::{CheckResult, NameReport};
+use admin::types::{CheckResult, Finding, NameReport};
+use dns::DnssecKey;
+use dns_check::findings::{self, Member, Subject};
+pub(crate) use dns_check::findings::{Outlook, is_public};
+use dns_check::report::{self, Check, Report};
+use dns_check::schedule::{POLL_INTERVAL, Schedule, Step};
 use parking_lot::Mutex;
-use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use state::view::Error;
 
-use self::findings::{Member, Subject};
-pub(crate) use self::findings::{Outlook, is_public};
 use super::eligibility::{Cause, Exclusion};
-use super::{DnsServer, keys, probe};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// While something is wrong, so that a repair is noticed soon.
-const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
+use super::{DnsServer, probe};
 
 /// What the checks have found out about one name.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +104,7 @@ impl DnsServer {
         let survey = survey::run(subject, &checker.queries).await;
         checker.record_outlooks(findings::outlooks(subject, &survey));
         let checked = Checked {
-            report: findings::report(subject, &survey),
+            report: to_message(findings::report(subject, &survey)),
             is_unresolvable: findings::is_unresolvable(subject, &survey),
             began,
         };
@@ -134,7 +129,8 @@ impl DnsServer {
                 region: region.name.to_string(),
                 name: member.name.to_string(),
                 port: probe::port(&member.public_url),
-                addresses: member.addresses,
+                registry: member.addresses.registry,
+                servers: member.addresses.servers,
                 is_mapped: mapped.iter().any(|(_, to)| *to == region.id),
                 is_settled: !matches!(member.exclusion, Some(Exclusion::NotReady | Exclusion::Leaving)),
                 is_withdrawn: matches!(
@@ -144,7 +140,8 @@ impl DnsServer {
                 fails_probes: member.exclusion == Some(Exclusion::Unhealthy(Cause::ProbeFailed)),
             }));
         }
-        let keys = keys::open(services)?;
+        // A DS record needs only the public key.
+        let keys = Vec::from_iter(view.dns_keys()?.iter().map(|row| DnssecKey::new(&row.public, None)));
         let ds = |name: &str| keys.iter().filter_map(|key| key.ds_record(name)).collect();
         Ok(Some(Subject {
             zones: names.into_iter().map(|name| findings::zone(ds(&name), name, &members)).collect(),
@@ -155,33 +152,49 @@ impl DnsServer {
         }))
     }
 
-    /// Checks whenever the names or the members change, and periodically.
     pub(super) async fn watch_name(self, services: Arc<Services>) {
-        let new_backoff = || Backoff::new(POLL_INTERVAL, RETRY_INTERVAL_MAX);
-        let mut backoff = new_backoff();
-        let mut previous = None;
-        let mut due = clock::now();
+        let mut schedule = Schedule::default();
         loop {
-            let is_observer = |subject: &Subject| services.metadata.quorum().is_leader || subject.is_observer();
-            let subject = self.read_subject(&services).ok().flatten().filter(is_observer);
-            if subject != previous {
-                backoff = new_backoff();
-                due = clock::now();
-            }
-            match &subject {
-                Some(subject) if clock::now() >= due => {
+            match schedule.next(self.read_subject(&services), services.metadata.quorum().is_leader, clock::now()) {
+                Step::Wait => {}
+                Step::Check(subject) => {
                     let findings = self.check_subject(subject).await.report.findings;
                     let has_fault = findings.iter().any(|finding| finding.result() > CheckResult::Ok);
-                    due = clock::now() + if has_fault { backoff.next_delay() } else { CHECK_INTERVAL };
+                    schedule.record_check(has_fault, clock::now());
                 }
-                Some(_) => {}
-                None => {
+                Step::Forget => {
                     self.0.name_checker.latest.lock().take();
                     self.0.name_checker.states.lock().clear();
                 }
             }
-            previous = subject;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+fn to_message(Report { findings, delegated_members }: Report) -> NameReport {
+    let convert = |report::Finding { check, result, member, region, message, hint }| {
+        let check = match check {
+            Check::Delegation => health::name::DELEGATION,
+            Check::NameServer => health::name::NAME_SERVER,
+            Check::Address => health::name::ADDRESS,
+            Check::RegistryPort => health::name::REGISTRY_PORT,
+        };
+        let result = match result {
+            report::CheckResult::Skipped => CheckResult::Skipped,
+            report::CheckResult::Ok => CheckResult::Ok,
+            report::CheckResult::Warning => CheckResult::Warning,
+            report::CheckResult::Failed => CheckResult::Failed,
+        };
+        Finding {
+            check: check.to_owned(),
+            result: result.into(),
+            peer: region,
+            peer_member: member,
+            message,
+            hint,
+            ..Finding::default()
+        }
+    };
+    NameReport { findings: findings.into_iter().map(convert).collect(), delegated_members, age_ms: 0 }
 }

@@ -3,14 +3,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use dns_check::{Assessment, Delegation, NameServer, Zone};
+use dns_check::findings::{DNS_PORT, Member, Parent, Probe, Subject, Survey};
+use dns_check::{NameServer, Zone};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use runtime::clock;
 
 use super::QuerySources;
-use super::findings::{DNS_PORT, Member, Parent, Probe, Subject, Survey};
 
 const PARENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that has just learned the zone needs a round of health checks before it answers.
@@ -45,14 +45,8 @@ pub(super) async fn run(subject: &Subject, queries: &Mutex<QuerySources>) -> Sur
 }
 
 async fn ask_parents(subject: &Subject, zone: &Zone, resolvers: &[SocketAddr]) -> Parent {
-    if !subject.checks_delegation {
-        return Parent::NotNeeded("dns.check_delegation is off");
-    }
-    if zone.servers.is_empty() {
-        return Parent::NotNeeded("no member runs a name server");
-    }
-    if !subject.has_public_dns_port() {
-        return Parent::NotNeeded("the name servers are on loopback, and do not use port 53");
+    if let Some(reason) = subject.reason_not_to_ask(zone) {
+        return Parent::NotNeeded(reason);
     }
     let deadline = clock::now() + PARENT_TIMEOUT;
     let found = tokio::time::timeout_at(deadline, dns_check::find_parents(&zone.name, resolvers, zone.is_private()));
@@ -63,12 +57,7 @@ async fn ask_parents(subject: &Subject, zone: &Zone, resolvers: &[SocketAddr]) -
     let ask =
         async |parent| tokio::time::timeout_at(deadline, dns_check::ask_parent(parent, &zone.name, resolvers)).await;
     let referrals = join_all(parents.into_iter().map(ask)).await.into_iter().flatten().flatten();
-    // A resolver may ask any of the servers, so the worst answer counts.
-    let badness = |assessment: &Assessment| {
-        let is_serious = assessment.faults.iter().any(|fault| fault.is_serious);
-        (!matches!(assessment.delegation, Delegation::Cluster(_)), is_serious, assessment.faults.len())
-    };
-    referrals.map(|referral| zone.assess(&referral)).max_by_key(badness).map_or(Parent::Silent, Parent::Answered)
+    Parent::from_answers(referrals.map(|referral| zone.assess(&referral)))
 }
 
 fn routable(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr> {
@@ -86,7 +75,7 @@ fn name_server_probes<'a>(member: &'a Member, name: &'a str) -> Vec<BoxFuture<'a
         }
         Probe { member: member.id, address, over_tcp, failure: result.err() }
     };
-    let addresses = routable(&member.addresses.servers, DNS_PORT);
+    let addresses = routable(&member.servers, DNS_PORT);
     addresses.flat_map(|address| [probe(address, false).boxed(), probe(address, true).boxed()]).collect()
 }
 
@@ -96,5 +85,5 @@ fn registry_probes(member: &Member) -> Vec<BoxFuture<'_, Probe>> {
         let failure = dns_check::probe_registry(address).await.err();
         Probe { member: member.id, address, over_tcp: true, failure }
     };
-    routable(&member.addresses.registry, port).map(|address| probe(address).boxed()).collect()
+    routable(&member.registry, port).map(|address| probe(address).boxed()).collect()
 }

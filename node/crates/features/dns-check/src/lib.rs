@@ -4,6 +4,9 @@
 //! the console, and before they order a certificate.
 //!
 //! ```text
+//! schedule         when a node checks, and when it forgets its results
+//! findings         what the answers and the probes mean for clients and for a CA
+//! report           the results of a check
 //! delegation       compares what the parent zone says with the cluster's name servers
 //! parent           finds the parent zone's servers, and asks them
 //! probe            connects to a member's name server and registry
@@ -13,9 +16,12 @@
 
 mod client;
 mod delegation;
+pub mod findings;
 mod parent;
 mod probe;
 mod record;
+pub mod report;
+pub mod schedule;
 
 pub use client::{NameServer, Response, new_message, parse_name};
 pub use delegation::{Assessment, Delegation, Fault, Server, Zone, is_private};

@@ -2,14 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use admin::types::{CheckResult, Finding, NameReport};
-use dns_check::{Assessment, Delegation, Server, Zone, is_private};
 use domain::MemberId;
-use health::name::{ADDRESS, DELEGATION, NAME_SERVER, REGISTRY_PORT};
 use itertools::Itertools as _;
-use state::rows::DnsMember;
 
-pub(super) const DNS_PORT: u16 = 53;
+use crate::delegation::{Assessment, Delegation, Server, Zone, is_private};
+use crate::report::{Check, CheckResult, Finding, Report};
+
+pub const DNS_PORT: u16 = 53;
 /// Besides the leader, this many members check. Then each is checked by others, and the load on the parent zone does
 /// not grow with the cluster.
 const OBSERVERS: usize = 3;
@@ -17,51 +16,53 @@ const RECORDS_HINT: &str = "make the parent zone's records match `cluster-cli dn
 
 /// What is checked.
 #[derive(PartialEq)]
-pub(super) struct Subject {
+pub struct Subject {
     /// Under the registry's name, and then under each former name.
-    pub(super) zones: Vec<Zone>,
+    pub zones: Vec<Zone>,
     /// By region, oldest first.
-    pub(super) members: Vec<Member>,
-    pub(super) local: MemberId,
-    pub(super) checks_delegation: bool,
+    pub members: Vec<Member>,
+    pub local: MemberId,
+    pub checks_delegation: bool,
     /// Of this node's name server.
-    pub(super) listen_port: Option<u16>,
+    pub listen_port: Option<u16>,
 }
 
 #[derive(PartialEq)]
-pub(super) struct Member {
-    pub(super) id: MemberId,
-    pub(super) region: String,
-    pub(super) name: String,
-    pub(super) addresses: DnsMember,
+pub struct Member {
+    pub id: MemberId,
+    pub region: String,
+    pub name: String,
+    /// The public addresses of its registry, and of its name server.
+    pub registry: Vec<IpAddr>,
+    pub servers: Vec<IpAddr>,
     /// Of its registry.
-    pub(super) port: Option<u16>,
+    pub port: Option<u16>,
     /// The operator has mapped networks to its region.
-    pub(super) is_mapped: bool,
+    pub is_mapped: bool,
     /// It neither joins nor leaves.
-    pub(super) is_settled: bool,
+    pub is_settled: bool,
     /// It is a witness, is cordoned or leaves, and so gets no clients.
-    pub(super) is_withdrawn: bool,
+    pub is_withdrawn: bool,
     /// It is out of rotation, because it is healthy but `/healthz` fails at its address.
-    pub(super) fails_probes: bool,
+    pub fails_probes: bool,
 }
 
 /// What was found.
 #[derive(Default)]
-pub(super) struct Survey {
+pub struct Survey {
     /// One for each zone.
-    pub(super) parents: Vec<Parent>,
-    pub(super) servers: Vec<Probe>,
-    pub(super) registries: Vec<Probe>,
+    pub parents: Vec<Parent>,
+    pub servers: Vec<Probe>,
+    pub registries: Vec<Probe>,
     /// Why the machine's resolver gets no answer from this node's name server.
-    pub(super) own_failure: Option<String>,
+    pub own_failure: Option<String>,
     /// The machine's resolver finds the name servers without a delegation.
-    pub(super) is_forwarded: bool,
+    pub is_forwarded: bool,
     /// Another machine has recently queried this node's name server.
-    pub(super) is_queried: bool,
+    pub is_queried: bool,
 }
 
-pub(super) enum Parent {
+pub enum Parent {
     NotNeeded(&'static str),
     NotFound(String),
     /// None of its servers answered, so a firewall may stop this machine's queries.
@@ -69,16 +70,16 @@ pub(super) enum Parent {
     Answered(Assessment),
 }
 
-pub(super) struct Probe {
-    pub(super) member: MemberId,
-    pub(super) address: SocketAddr,
-    pub(super) over_tcp: bool,
-    pub(super) failure: Option<String>,
+pub struct Probe {
+    pub member: MemberId,
+    pub address: SocketAddr,
+    pub over_tcp: bool,
+    pub failure: Option<String>,
 }
 
 /// Whether a CA can validate a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outlook {
+pub enum Outlook {
     Confirmed,
     /// The parent zone cannot be asked from here.
     Unknown,
@@ -89,23 +90,23 @@ pub(crate) enum Outlook {
 }
 
 /// A cluster is public if its oldest region is. `addresses` are those of each member's registry, in that order.
-pub(crate) fn is_public<'a>(mut addresses: impl Iterator<Item = &'a [IpAddr]>) -> bool {
+pub fn is_public<'a>(mut addresses: impl Iterator<Item = &'a [IpAddr]>) -> bool {
     addresses.find(|all| !all.is_empty()).is_some_and(|all| !all.iter().copied().all(is_private))
 }
 
-pub(super) fn zone(ds: Vec<String>, name: String, members: &[Member]) -> Zone {
+pub fn zone(ds: Vec<String>, name: String, members: &[Member]) -> Zone {
     let mut zone = Zone { name, ds, ..Zone::default() };
-    for Member { region, addresses, is_settled, .. } in members {
+    for Member { region, registry, servers, is_settled, .. } in members {
         let server = |address: &IpAddr| Server { region: region.clone(), address: *address, is_required: *is_settled };
-        zone.servers.extend(addresses.servers.iter().map(server));
-        zone.addresses.extend(&addresses.registry);
+        zone.servers.extend(servers.iter().map(server));
+        zone.addresses.extend(registry);
     }
     zone
 }
 
 impl Subject {
     fn serving(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| !member.addresses.registry.is_empty())
+        self.members.iter().filter(|member| !member.registry.is_empty())
     }
 
     fn has_several_regions(&self) -> bool {
@@ -113,7 +114,7 @@ impl Subject {
     }
 
     /// The oldest members check, each in another region if there are several.
-    pub(super) fn is_observer(&self) -> bool {
+    pub(crate) fn is_observer(&self) -> bool {
         let distinct = self.serving().unique_by(|it| if self.has_several_regions() { &it.region } else { &it.name });
         distinct.take(OBSERVERS).any(|member| member.id == self.local)
     }
@@ -124,14 +125,36 @@ impl Subject {
         !self.has_several_regions() || !self.members.iter().any(is_sibling)
     }
 
+    /// Why the parent of a zone need not be asked, if so.
+    pub fn reason_not_to_ask(&self, zone: &Zone) -> Option<&'static str> {
+        if !self.checks_delegation {
+            Some("dns.check_delegation is off")
+        } else if zone.servers.is_empty() {
+            Some("no member runs a name server")
+        } else if !self.has_public_dns_port() {
+            Some("the name servers are on loopback, and do not use port 53")
+        } else {
+            None
+        }
+    }
+
     /// False in a trial on one machine, where no resolver could use the name servers.
-    pub(super) fn has_public_dns_port(&self) -> bool {
+    pub fn has_public_dns_port(&self) -> bool {
         self.listen_port == Some(DNS_PORT) || self.zones[0].servers.iter().any(|server| !server.address.is_loopback())
     }
 }
 
 impl Parent {
-    pub(super) fn delegated(&self) -> &[IpAddr] {
+    /// A resolver may ask any of the parent zone's servers, so the worst answer counts.
+    pub fn from_answers(answers: impl Iterator<Item = Assessment>) -> Parent {
+        let badness = |assessment: &Assessment| {
+            let is_serious = assessment.faults.iter().any(|fault| fault.is_serious);
+            (!matches!(assessment.delegation, Delegation::Cluster(_)), is_serious, assessment.faults.len())
+        };
+        answers.max_by_key(badness).map_or(Parent::Silent, Parent::Answered)
+    }
+
+    pub fn delegated(&self) -> &[IpAddr] {
         match self {
             Parent::Answered(Assessment { delegation: Delegation::Cluster(addresses), .. }) => addresses,
             _ => &[],
@@ -141,11 +164,11 @@ impl Parent {
 
 impl Member {
     fn is_delegated(&self, parent: &Parent) -> bool {
-        self.addresses.servers.iter().any(|address| parent.delegated().contains(address))
+        self.servers.iter().any(|address| parent.delegated().contains(address))
     }
 
-    fn finding(&self, check: &str, result: CheckResult, message: String, hint: &str) -> Finding {
-        Finding { peer: self.region.clone(), peer_member: self.name.clone(), ..finding(check, result, message, hint) }
+    fn finding(&self, check: Check, result: CheckResult, message: String, hint: &str) -> Finding {
+        Finding { region: self.region.clone(), member: self.name.clone(), ..finding(check, result, message, hint) }
     }
 }
 
@@ -156,7 +179,7 @@ impl Survey {
     }
 
     /// A zone that is delegated to this node, and to no other that answers.
-    pub(super) fn zone_that_needs_this_node<'a>(&self, subject: &'a Subject) -> Option<&'a Zone> {
+    pub fn zone_that_needs_this_node<'a>(&self, subject: &'a Subject) -> Option<&'a Zone> {
         let local = subject.members.iter().find(|member| member.id == subject.local)?;
         let mut zones = subject.zones.iter().zip(&self.parents);
         Some(zones.find(|(_, parent)| local.is_delegated(parent) && !self.has_other_server(parent))?.0)
@@ -168,7 +191,7 @@ impl Survey {
     }
 }
 
-pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlook)> {
+pub fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlook)> {
     let outlook = |zone: &Zone, parent: &Parent| match parent {
         Parent::Answered(Assessment { delegation, .. }) => match delegation {
             Delegation::Cluster(_) if survey.is_served(subject, parent) => Outlook::Confirmed,
@@ -184,7 +207,7 @@ pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlo
     subject.zones.iter().zip(&survey.parents).map(|(zone, it)| (zone.name.clone(), outlook(zone, it))).collect()
 }
 
-pub(super) fn is_unresolvable(subject: &Subject, survey: &Survey) -> bool {
+pub fn is_unresolvable(subject: &Subject, survey: &Survey) -> bool {
     let parent @ Parent::Answered(Assessment { delegation, .. }) = &survey.parents[0] else { return false };
     match delegation {
         Delegation::Cluster(_) => !survey.is_served(subject, parent),
@@ -195,9 +218,9 @@ pub(super) fn is_unresolvable(subject: &Subject, survey: &Survey) -> bool {
 }
 
 /// The findings about the registry's name. Former names are on their way out, and raise none.
-pub(super) fn report(subject: &Subject, survey: &Survey) -> NameReport {
-    let is_public = is_public(subject.members.iter().map(|member| &member.addresses.registry[..]));
-    let mut report = NameReport { findings: vec![delegation(subject, survey)], ..NameReport::default() };
+pub fn report(subject: &Subject, survey: &Survey) -> Report {
+    let is_public = is_public(subject.members.iter().map(|member| &member.registry[..]));
+    let mut report = Report { findings: vec![delegation(subject, survey)], ..Report::default() };
     for member in &subject.members {
         let probed = [name_server(subject, survey, member), registry_port(survey, member)];
         report.findings.extend(probed.into_iter().flatten().filter(|_| subject.should_report(member)));
@@ -207,14 +230,14 @@ pub(super) fn report(subject: &Subject, survey: &Survey) -> NameReport {
     report
 }
 
-fn finding(check: &str, result: CheckResult, message: String, hint: &str) -> Finding {
-    Finding { check: check.to_owned(), result: result.into(), message, hint: hint.to_owned(), ..Finding::default() }
+fn finding(check: Check, result: CheckResult, message: String, hint: &str) -> Finding {
+    Finding { check, result, message, hint: hint.to_owned(), region: String::new(), member: String::new() }
 }
 
 fn delegation(subject: &Subject, survey: &Survey) -> Finding {
     let zone @ Zone { name, .. } = &subject.zones[0];
-    let skipped = |reason: &str| finding(DELEGATION, CheckResult::Skipped, format!("{name}: {reason}"), "");
-    let passed = |text: &str| finding(DELEGATION, CheckResult::Ok, format!("{name} {text}"), "");
+    let skipped = |reason: &str| finding(Check::Delegation, CheckResult::Skipped, format!("{name}: {reason}"), "");
+    let passed = |text: &str| finding(Check::Delegation, CheckResult::Ok, format!("{name} {text}"), "");
     let Assessment { delegation, faults } = match &survey.parents[0] {
         Parent::NotNeeded(reason) => return skipped(reason),
         Parent::NotFound(reason) => return skipped(&format!("cannot find the parent zone: {reason}")),
@@ -233,7 +256,7 @@ fn delegation(subject: &Subject, survey: &Survey) -> Finding {
             let peers = faults.iter().filter(|fault| fault.is_serious == worst.is_serious);
             let message = peers.take(4).map(|fault| &fault.message).join("; ");
             let result = if worst.is_serious { CheckResult::Failed } else { CheckResult::Warning };
-            finding(DELEGATION, result, message, RECORDS_HINT)
+            finding(Check::Delegation, result, message, RECORDS_HINT)
         }
     }
 }
@@ -243,14 +266,14 @@ fn name_server(subject: &Subject, survey: &Survey, member: &Member) -> Option<Fi
     let parent = &survey.parents[0];
     if member.id == subject.local {
         let message = format!("its name server gets no queries, and a lookup fails ({})", survey.own_failure.as_ref()?);
-        return Some(member.finding(NAME_SERVER, CheckResult::Failed, message, hint));
+        return Some(member.finding(Check::NameServer, CheckResult::Failed, message, hint));
     }
     let probes = survey.servers.iter().filter(|probe| probe.member == member.id).collect_vec();
     let Some((probe, failure)) = probes.iter().find_map(|probe| Some((probe, probe.failure.as_ref()?))) else {
         let addresses = probes.iter().map(|probe| probe.address).unique().join(", ");
         let message = format!("{addresses} answers over UDP and TCP");
-        let result = passed(probes.len() / 2, &member.addresses.servers)?;
-        return Some(member.finding(NAME_SERVER, result, message, ""));
+        let result = passed(probes.len() / 2, &member.servers)?;
+        return Some(member.finding(Check::NameServer, result, message, ""));
     };
     let transport = if probe.over_tcp { "TCP" } else { "UDP" };
     let message = format!("its name server at {} fails over {transport}: {failure}", probe.address);
@@ -260,34 +283,34 @@ fn name_server(subject: &Subject, survey: &Survey, member: &Member) -> Option<Fi
     };
     let may_be_blocked_here = matches!(parent, Parent::Silent) && !is_private(probe.address.ip());
     Some(if is_unused || may_be_blocked_here {
-        member.finding(NAME_SERVER, CheckResult::Skipped, message, "")
+        member.finding(Check::NameServer, CheckResult::Skipped, message, "")
     } else {
-        member.finding(NAME_SERVER, CheckResult::Failed, message, hint)
+        member.finding(Check::NameServer, CheckResult::Failed, message, hint)
     })
 }
 
 fn private_address(member: &Member) -> Option<Finding> {
-    let registry = member.addresses.registry.iter().filter(|_| !member.is_withdrawn);
-    let address = registry.chain(&member.addresses.servers).find(|address| is_private(**address))?;
+    let registry = member.registry.iter().filter(|_| !member.is_withdrawn);
+    let address = registry.chain(&member.servers).find(|address| is_private(**address))?;
     let message = format!("{address} is a private address, which clients on the Internet cannot reach");
     let hint = "repeat `cluster-cli join` there with --public-address, or set its dns.addresses. If the region serves \
                 a private network, declare that with `cluster-cli dns map`";
-    (!member.is_mapped).then(|| member.finding(ADDRESS, CheckResult::Failed, message, hint))
+    (!member.is_mapped).then(|| member.finding(Check::Address, CheckResult::Failed, message, hint))
 }
 
 fn registry_port(survey: &Survey, member: &Member) -> Option<Finding> {
     let probes = survey.registries.iter().filter(|probe| probe.member == member.id).collect_vec();
-    let failed = |message, hint: &str| Some(member.finding(REGISTRY_PORT, CheckResult::Failed, message, hint));
+    let failed = |message, hint: &str| Some(member.finding(Check::RegistryPort, CheckResult::Failed, message, hint));
     if let Some((address, failure)) = probes.iter().find_map(|probe| Some((probe.address, probe.failure.as_ref()?))) {
         let hint = format!("open TCP port {} of that machine to clients and the other regions", address.port());
         return failed(format!("clients cannot connect to {address}: {failure}"), &hint);
     }
     if member.fails_probes {
-        let message = format!("/healthz fails at {}", member.addresses.registry.iter().join(", "));
+        let message = format!("/healthz fails at {}", member.registry.iter().join(", "));
         return failed(message, "check the firewall or proxy in front of it, and its dns.addresses");
     }
     let message = format!("{} accepts connections", probes.iter().map(|probe| probe.address).join(", "));
-    Some(member.finding(REGISTRY_PORT, passed(probes.len(), &member.addresses.registry)?, message, ""))
+    Some(member.finding(Check::RegistryPort, passed(probes.len(), &member.registry)?, message, ""))
 }
 
 /// A node that has no route to some of the addresses must not overrule one that finds a fault there.
@@ -296,21 +319,21 @@ fn passed(probed: usize, addresses: &[IpAddr]) -> Option<CheckResult> {
 }
 
 #[cfg(test)]
-mod tests {
-    use dns_check::Fault;
-
+pub(crate) mod tests {
     use super::*;
+    use crate::Fault;
 
-    const PUBLIC: [[u8; 4]; 2] = [[192, 0, 2, 1], [192, 0, 2, 2]];
+    pub(crate) const PUBLIC: [[u8; 4]; 2] = [[192, 0, 2, 1], [192, 0, 2, 2]];
     const PRIVATE: [[u8; 4]; 2] = [[10, 0, 0, 1], [10, 0, 0, 2]];
 
     /// The members m1 and m2. The first one checks.
-    fn subject(addresses: [[u8; 4]; 2]) -> Subject {
+    pub(crate) fn subject(addresses: [[u8; 4]; 2]) -> Subject {
         let member = |(id, address): (u32, [u8; 4])| Member {
             id: MemberId(id),
             region: format!("m{id}"),
             name: format!("m{id}"),
-            addresses: DnsMember { registry: vec![address.into()], servers: vec![address.into()] },
+            registry: vec![address.into()],
+            servers: vec![address.into()],
             port: Some(443),
             is_mapped: false,
             is_settled: true,
@@ -334,14 +357,17 @@ mod tests {
     }
 
     fn failed(subject: &Subject, survey: &Survey) -> Vec<String> {
-        let found = report(subject, survey).findings.into_iter().filter(|it| it.result() > CheckResult::Ok);
-        found.map(|finding| format!("{} {}", finding.check, finding.peer_member)).collect()
+        let found = report(subject, survey)
+            .findings
+            .into_iter()
+            .filter(|it| matches!(it.result, CheckResult::Warning | CheckResult::Failed));
+        found.map(|finding| format!("{:?} {}", finding.check, finding.member)).collect()
     }
 
     #[test]
     fn missing_delegation_fails_unless_the_registry_is_private_or_forwarded() {
         let missing = || answered(Delegation::Missing);
-        assert_eq!(failed(&subject(PUBLIC), &missing()), ["delegation "]);
+        assert_eq!(failed(&subject(PUBLIC), &missing()), ["Delegation "]);
         assert_eq!(failed(&subject(PRIVATE), &missing()), [""; 0]);
         assert_eq!(failed(&subject(PUBLIC), &Survey { is_forwarded: true, ..missing() }), [""; 0]);
     }
@@ -350,7 +376,7 @@ mod tests {
     fn silent_name_server_fails_unless_this_machine_reaches_no_server_at_all() {
         let servers = || second_server(Some("timed out"));
         let closed = Survey { servers: servers(), ..answered(Delegation::Cluster(vec![PUBLIC[1].into()])) };
-        assert_eq!(failed(&subject(PUBLIC), &closed), ["name_server m2"]);
+        assert_eq!(failed(&subject(PUBLIC), &closed), ["NameServer m2"]);
         let firewalled = Survey { parents: vec![Parent::Silent], servers: servers(), ..Survey::default() };
         assert_eq!(failed(&subject(PUBLIC), &firewalled), [""; 0]);
     }
@@ -359,7 +385,7 @@ mod tests {
     fn private_address_fails_in_a_public_cluster_unless_networks_are_mapped_to_it() {
         let survey = answered(Delegation::External);
         let mut mixed = subject([PUBLIC[0], PRIVATE[1]]);
-        assert_eq!(failed(&mixed, &survey), ["address m2"]);
+        assert_eq!(failed(&mixed, &survey), ["Address m2"]);
         mixed.members[1].is_mapped = true;
         assert_eq!(failed(&mixed, &survey), [""; 0]);
         assert_eq!(failed(&subject([PRIVATE[0], PUBLIC[1]]), &survey), [""; 0]);
@@ -369,8 +395,8 @@ mod tests {
     fn witness_needs_no_public_address_unless_it_is_a_name_server() {
         let mut mixed = subject([PUBLIC[0], PRIVATE[1]]);
         mixed.members[1].is_withdrawn = true;
-        assert_eq!(failed(&mixed, &answered(Delegation::External)), ["address m2"]);
-        mixed.members[1].addresses.servers.clear();
+        assert_eq!(failed(&mixed, &answered(Delegation::External)), ["Address m2"]);
+        mixed.members[1].servers.clear();
         assert_eq!(failed(&mixed, &answered(Delegation::External)), [""; 0]);
     }
 
