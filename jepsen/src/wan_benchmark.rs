@@ -35,6 +35,8 @@ enum Section {
     /// One image to between three and twelve regions
     #[value(alias = "twelve")]
     Chain,
+    /// One image from each of six regions, with the distances between real cloud regions
+    World,
     /// The traffic of an idle cluster
     Idle,
     /// An edge site and a pull-through cache
@@ -101,6 +103,7 @@ pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String
                     write_plot(file, &plot::regions(&chain::compare_with_distribution(host, seconds).await?)?)?;
                 }
             }
+            Section::World => chain::around_the_world(host).await?,
             Section::Idle => sharing::idle_traffic(host).await?,
             Section::Remotes => remotes::measure(host, paths).await?,
             Section::Docker => checks::docker(host, paths).await?,

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use super::clients::Image;
 use super::plot::Arrival;
 use super::reference::distribution;
+use crate::link::Pair;
 use crate::regions::{MIB, Path, Regions, time};
 use crate::testbed::Host;
 
@@ -15,6 +16,21 @@ const ROUND_TRIP_MS: u64 = 100;
 const CLUSTERS: [(usize, u64, u64); 5] = [(3, 100, 128), (4, 100, 128), (5, 100, 128), (9, 50, 96), (12, 40, 72)];
 /// The layers of a typical image, in thousandths of its size.
 const LAYERS: [u64; 20] = [312, 188, 125, 94, 62, 47, 31, 31, 23, 19, 14, 12, 10, 9, 8, 6, 5, 2, 1, 1];
+
+const CITIES: [&str; 6] = ["Dallas", "London", "Frankfurt", "São Paulo", "Tokyo", "Sydney"];
+/// The round trips in milliseconds between IBM Cloud's regions in those cities, as averages of 3 February to 3 March
+/// 2024. The source is `_include-segments/network-latency.md` in the GitHub repository `ibm-cloud-docs/vpc`.
+const CITY_ROUND_TRIPS_MS: [[u64; 6]; 6] = [
+    [0, 113, 123, 144, 142, 185],
+    [113, 0, 12, 186, 247, 272],
+    [123, 12, 0, 196, 237, 260],
+    [145, 185, 196, 0, 285, 326],
+    [141, 246, 237, 286, 0, 117],
+    [185, 271, 260, 329, 117, 0],
+];
+const CITY_INDEXES: [usize; 6] = [0, 1, 2, 3, 4, 5];
+const CITY_UPLINK_MBIT: u64 = 50;
+const CITY_LAYER_BYTES: u64 = 48 * MIB;
 
 /// Returns, for each cluster, the seconds until every region has the image with one layer.
 pub(super) async fn measure(host: &Host) -> Result<Vec<f64>, String> {
@@ -50,6 +66,56 @@ pub(super) async fn measure(host: &Host) -> Result<Vec<f64>, String> {
         }
     }
     Ok(seconds)
+}
+
+/// Pushes one layer to each city in turn, and shows which hops carried it.
+pub(super) async fn around_the_world(host: &Host) -> Result<(), String> {
+    let regions = Regions::create(host, CITIES.len(), Path::new(1000, ROUND_TRIP_MS, 0.0))?;
+    let wan = &regions.testbed.wan;
+    let round_trip_ms = |(from, to): Pair| CITY_ROUND_TRIPS_MS.get(from).and_then(|row| row.get(to)).copied();
+    wan.set_baseline(|pair| Path::new(1000, round_trip_ms(pair).unwrap_or(0), 0.0).link());
+    regions.form_cluster(CITIES.len()).await?;
+    let rate = Path::new(CITY_UPLINK_MBIT, 0, 0.0).link().rate;
+    wan.limit_uplink(rate);
+    println!("| Chain | Sum of round trips | Limit | Push | Every region has it |\n| --- | --: | --: | --: | --: |");
+    for origin in 0..CITIES.len() {
+        let image = Image::new(&[CITY_LAYER_BYTES])?;
+        let sent =
+            || CITY_INDEXES.map(|from| CITY_INDEXES.map(|to| if from == to { 0 } else { wan.sent_bytes((from, to)) }));
+        let before = sent();
+        let others = || CITY_INDEXES.into_iter().filter(|index| *index != origin);
+        let statuses = try_join_all(others().map(|index| regions.member(index).status())).await?;
+        let started = Instant::now();
+        let line = format!(
+            "{} crane push --insecure . {}",
+            regions.member(origin).command_prefix(),
+            regions.reference(origin, &format!("app-{origin}"))
+        );
+        let push = image.time(&line).await?;
+        // An image has a config besides its layer.
+        let arrivals =
+            others().zip(&statuses).map(|(index, status)| regions.await_blobs(index, status.fetched_blobs + 2));
+        try_join_all(arrivals).await?;
+        let took = started.elapsed();
+        let after = sent();
+        let chain = busiest_path(origin, |(from, to)| after[from][to] - before[from][to]);
+        let names = Vec::from_iter(chain.iter().map(|index| CITIES[*index])).join(", ");
+        let sum_ms: u64 = chain.windows(2).filter_map(|hop| round_trip_ms((hop[0], hop[1]))).sum();
+        let limit = CITY_LAYER_BYTES as f64 / rate as f64;
+        println!("| {names} | {sum_ms} ms | {limit:.1} s | {push:.1?} | {took:.1?} |");
+    }
+    Ok(())
+}
+
+/// From each city, follows the link that carried the most bytes to one that is not on the path yet.
+fn busiest_path(origin: usize, bytes: impl Fn(Pair) -> u64) -> Vec<usize> {
+    let mut path = vec![origin];
+    let mut from = origin;
+    while let Some(to) = CITY_INDEXES.into_iter().filter(|to| !path.contains(to)).max_by_key(|to| bytes((from, *to))) {
+        path.push(to);
+        from = to;
+    }
+    path
 }
 
 /// crane pushes from the first region to a Distribution registry in every region, to all in parallel.

@@ -90,9 +90,9 @@ impl Context {
         self.nodes.get(self.cluster.as_ref())
     }
 
-    /// The order in which nodes are asked to stand in: this one, and then its relay chain.
+    /// The order in which nodes are asked to stand in: this one, and then the nearest.
     pub(crate) fn stand_in_order(&self) -> Vec<NodeId> {
-        [self.cluster.node()].into_iter().chain(self.chain().into_iter().map(|(node, _)| node)).collect()
+        [self.cluster.node()].into_iter().chain(self.possible_stand_ins()).collect()
     }
 
     pub(crate) fn siblings(&self) -> Vec<Peer> {

@@ -25,13 +25,13 @@ use tokio::sync::watch;
 use self::chain::Chain;
 use self::push::Pusher;
 pub use self::push::RunningPush;
-use self::sender::{History, Input, Sender};
+use self::sender::{Input, Sender, Totals};
 use crate::context::{Context, OpenUpload};
 use crate::model::config::CHUNK_BYTES;
 use crate::model::metadata::Peer;
 use crate::model::time_budget::TimeBudget;
 
-/// Pauses are reported in steps of this length, so that a slow receiver is noticed during a long one.
+/// A pause is checked again this often, because what it waits for also depends on the time.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
 /// Uploads that are streamed at once. Each costs a file descriptor, timers and a stream's buffers. Other members fetch
 /// further uploads once they are recorded. The last slots are reserved for tenants that hold few.
@@ -44,7 +44,7 @@ pub struct EagerUploads {
     running: Arc<Mutex<HashMap<SessionKey, Arc<Sender>>>>,
     pub(crate) slots: Arc<Mutex<FairSharePool<TenantId>>>,
     pusher: Pusher,
-    history: Arc<History>,
+    totals: Arc<Totals>,
 }
 
 /// One request that adds bytes to an upload session.
@@ -68,7 +68,7 @@ impl EagerUploads {
             pusher: Pusher::new(context.clone()),
             context,
             running: Arc::default(),
-            history: Arc::default(),
+            totals: Arc::default(),
             slots: Arc::new(Mutex::new(FairSharePool::new(STREAMED_UPLOADS_MAX))),
         }
     }
@@ -109,7 +109,9 @@ impl EagerUploads {
         let streamed = self.running.lock().get(&session).map_or(0, |sender| sender.input.borrow().length);
         self.end(session);
         if length.max(streamed) >= CHECKPOINT_BYTES {
-            sender::discard_at(&self.context, session, self.context.chain().iter().map(|(node, _)| *node));
+            let nodes = self.context.nodes();
+            let others = nodes.iter().map(|peer| peer.node).filter(|node| *node != self.context.cluster.node());
+            sender::discard_at(&self.context, session, others);
         }
     }
 
@@ -206,7 +208,7 @@ impl Throttle {
 
     /// Without a slot or a file, the next chunk tries again.
     async fn start(&mut self, input: Input) -> Option<Arc<Sender>> {
-        let EagerUploads { context, slots, history, .. } = &self.uploads;
+        let EagerUploads { context, slots, totals, .. } = &self.uploads;
         let UploadRequest { session, ref repository, offset, digest, .. } = self.request;
         let tenant = Some(context.blobs.upload_tenant(session)).filter(|tenant| slots.lock().can_acquire(tenant))?;
         // Without a digest, the session's key spreads uploads over the members of a region, the same way each time.
@@ -228,8 +230,8 @@ impl Throttle {
             repository: repository.clone(),
             member_order,
             input: watch::Sender::new(input),
-            chain: watch::Sender::new(Chain::new(now)),
-            history: history.clone(),
+            chain: watch::Sender::new(Chain::new(context.cluster.node(), now)),
+            totals: totals.clone(),
             stop: context.tasks.token().child_token(),
         });
         context.open_uploads.insert(session, &sender.upload);
@@ -256,12 +258,7 @@ impl Throttle {
         let Some(sender) = &self.sender else { return };
         let (started, mut chain) = (clock::now(), sender.chain.subscribe());
         while !is_ready(&chain.borrow_and_update()) && started.elapsed() < limit && !sender.stop.is_cancelled() {
-            let step = clock::now();
-            drop(tokio::time::timeout_at((step + PAUSE_STEP).min(started + limit), chain.changed()).await);
-            sender.chain.send_if_modified(|chain| {
-                chain.record_pause(step.elapsed());
-                false
-            });
+            drop(tokio::time::timeout_at((clock::now() + PAUSE_STEP).min(started + limit), chain.changed()).await);
         }
     }
 }

@@ -31,10 +31,12 @@ pub(crate) mod sketches;
 #[cfg(test)]
 mod tests;
 
-/// Maximum uploads from other members that are staged at once. Further blobs are fetched after they are recorded.
-const STAGED_UPLOADS_MAX: usize = 256;
-/// Two regions can read an upload from this node, while one of them tries a new source.
-const RELAYED_UPLOADS_MAX: usize = 2 * STAGED_UPLOADS_MAX;
+/// Uploads from other members that are staged at once, in slots that only those get for which a client waits.
+const AWAITED_UPLOADS_MAX: usize = 256;
+/// Further slots, which any upload can take. The blobs beyond these are fetched after they are recorded.
+const BACKGROUND_UPLOADS_MAX: usize = 128;
+/// One region reads each upload from this node. The rest is for this node's own uploads, and for reads that are ending.
+const RELAYED_UPLOADS_MAX: usize = 2 * (AWAITED_UPLOADS_MAX + BACKGROUND_UPLOADS_MAX);
 /// How long a read waits for a failing bucket that no other member can replace. The bucket's error then still reaches
 /// the client within the response deadline.
 const BUCKET_WAIT_MAX: Duration = Duration::from_secs(17);
@@ -63,7 +65,8 @@ pub(crate) struct ServeState {
     fetcher: Arc<Fetcher>,
     /// Limits concurrent reads by peers.
     pub(crate) serve_slots: Arc<Semaphore>,
-    stage_slots: Arc<Semaphore>,
+    pub(crate) awaited_slots: Arc<Semaphore>,
+    pub(crate) background_slots: Arc<Semaphore>,
     /// Limits the reads of running uploads, which last as long as their clients take.
     relay_slots: Arc<Semaphore>,
     /// The chunks of which a client has read a slice from a holder.
@@ -82,7 +85,8 @@ impl ServeState {
     ) -> Arc<Self> {
         Arc::new(ServeState {
             serve_slots: Arc::new(Semaphore::new(context.config.serves_max)),
-            stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
+            awaited_slots: Arc::new(Semaphore::new(AWAITED_UPLOADS_MAX)),
+            background_slots: Arc::new(Semaphore::new(BACKGROUND_UPLOADS_MAX)),
             relay_slots: Arc::new(Semaphore::new(RELAYED_UPLOADS_MAX)),
             sliced_chunks: RecentSet::default(),
             sketches: SketchSessions::default(),

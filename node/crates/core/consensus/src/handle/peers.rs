@@ -75,6 +75,11 @@ impl PeerChannels {
         self.peers.round_trip(node)
     }
 
+    /// The round trip from one peer to another, as the first has last reported it. The maximum if that link is broken.
+    pub fn reported_round_trip(&self, from: NodeId, to: NodeId) -> Option<Duration> {
+        self.peers.connectivity().get(from)?.round_trip_to(to)
+    }
+
     /// The last measured round trip, if the peer responded recently.
     pub fn latest_round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.latest_round_trip(node)

@@ -86,6 +86,14 @@ impl Peer {
     pub(crate) fn report(&self) -> Option<&LinkReport> {
         self.reply.as_ref()?.links.as_ref()
     }
+
+    /// See [`crate::PeerChannels::reported_round_trip`].
+    pub(crate) fn round_trip_to(&self, node: NodeId) -> Option<Duration> {
+        if self.report().is_some_and(|report| report.broken.contains(&node.0)) {
+            return Some(Duration::MAX);
+        }
+        self.reply.as_ref()?.round_trips_us.get(&node.0).copied().map(Duration::from_micros)
+    }
 }
 
 #[derive(Default)]
@@ -219,6 +227,15 @@ mod tests {
     #[test]
     fn crash_restart_and_lost_pings_break_no_link() {
         assert_eq!(["ocx-x-x-x", "ox-x-xrcx", "oxroxroxrox"].map(is_broken_after), [false; 3]);
+    }
+
+    #[test]
+    fn reply_gives_the_peers_distance_to_other_nodes() {
+        let mut peer = Peer::default();
+        let links = Some(LinkReport { broken: vec![2], ..LinkReport::default() });
+        peer.record_reply(PingReply { round_trips_us: [(1, 5_000), (2, 7_000)].into(), links, ..PingReply::default() });
+        let found = [1, 2, 3].map(|node| peer.round_trip_to(NodeId(node)));
+        assert_eq!(found, [Some(Duration::from_millis(5)), Some(Duration::MAX), None]);
     }
 
     fn matrix(me: u64, nodes: u64, broken: &[(u64, u64)], silent: &[(u64, u64)]) -> Matrix {

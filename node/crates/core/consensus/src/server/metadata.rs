@@ -314,7 +314,7 @@ impl Metadata for Service {
             connectivity.update(NodeId(request.node), |peer| peer.called_at = Some(clock::now()));
             connectivity.report()
         });
-        let round_trips = links.is_none().then(|| self.raft_node.peers.round_trips()).into_iter().flatten();
+        let round_trips = self.raft_node.peers.round_trips().into_iter();
         let round_trips_us =
             round_trips.filter_map(|(node, time)| Some((node.0, time.as_micros().try_into().ok()?))).collect();
         let VoterStatus { log_index, wants_to_stop, is_stopping } = self.raft_node.stop_check.status();

@@ -103,6 +103,10 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn down_for(&self, _node: NodeId) -> Option<Duration> {
         None
     }
+    /// See [`consensus::PeerChannels::reported_round_trip`].
+    fn reported_round_trip(&self, _from: NodeId, _to: NodeId) -> Option<Duration> {
+        None
+    }
     /// See [`consensus::PeerChannels::detours`].
     fn detours(&self, _node: NodeId) -> Vec<NodeId> {
         Vec::new()
@@ -352,6 +356,7 @@ impl Cluster for Metadata {
                 is_paused: view.is_paused(node.member)?,
                 is_ready: member.is_ready,
                 is_witness: member.is_witness,
+                is_cordoned: has_siblings && view.member(node.member)?.is_some_and(|member| member.cordoned),
             });
         }
         Ok(peers)
@@ -374,7 +379,7 @@ impl Cluster for Metadata {
                 member: node.member,
                 is_paused: view.is_paused(node.member)?,
                 is_cordoned: has_siblings && view.member(node.member)?.is_some_and(|member| member.cordoned),
-                round_trip: self.peers.round_trip(node.id).filter(|_| self.peers.down_for(node.id).is_none()),
+                is_down: self.peers.round_trip(node.id).is_none() || self.peers.down_for(node.id).is_some(),
             });
         }
         Ok(group_targets(&rule, &holders, candidates, digest))
@@ -412,6 +417,10 @@ impl Cluster for Metadata {
 
     fn down_for(&self, node: NodeId) -> Option<Duration> {
         self.peers.down_for(node)
+    }
+
+    fn reported_round_trip(&self, from: NodeId, to: NodeId) -> Option<Duration> {
+        self.peers.reported_round_trip(from, to)
     }
 
     fn detours(&self, node: NodeId) -> Vec<NodeId> {
@@ -473,11 +482,11 @@ pub(crate) struct Target {
     pub(crate) is_paused: bool,
     /// It may stop at any moment, and a sibling can take its place.
     pub(crate) is_cordoned: bool,
-    pub(crate) round_trip: Option<Duration>,
+    pub(crate) is_down: bool,
 }
 
-/// Groups the candidates that would add to the replicas of `holders`. The nearest group comes first. Its nodes are in
-/// the order in which siblings would fetch the blob.
+/// Groups the candidates that would add to the replicas of `holders`. The nodes of a group are in the order
+/// in which siblings would fetch the blob.
 pub(crate) fn group_targets(
     rule: &Requirement,
     holders: &[MemberId],
@@ -485,15 +494,13 @@ pub(crate) fn group_targets(
     digest: &Digest,
 ) -> ReplicaTargets {
     candidates.retain(|target| rule.gains_from(target.member, holders));
-    let reluctance = |target: &Target| (target.is_paused, target.is_cordoned);
-    candidates.sort_by_key(|target| (reluctance(target), target.round_trip.unwrap_or(Duration::MAX), target.node));
     let stand_ins = candidates.iter().filter(|target| rule.is_stand_in(target.member)).map(|it| it.node).collect();
     let mut groups = Vec::new();
     while let Some(first) = candidates.first().map(|target| target.member) {
         let mut group: Vec<Target> =
             candidates.extract_if(.., |target| !rule.gains_from(target.member, &[first])).collect();
         group.sort_by_key(|target| {
-            (reluctance(target), target.round_trip.is_none(), chain_position(digest, target.node))
+            (target.is_paused, target.is_cordoned, target.is_down, chain_position(digest, target.node))
         });
         groups.push(group.iter().map(|target| target.node).collect());
     }

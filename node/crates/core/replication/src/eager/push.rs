@@ -21,7 +21,6 @@ use tokio_util::sync::DropGuard;
 use tonic::metadata::MetadataValue;
 
 use crate::context::Context;
-use crate::model::chain::sort_targets;
 use crate::model::config::{CHUNK_BYTES, SIBLING_METADATA_KEY};
 use crate::model::error::BoxError;
 use crate::model::metadata::ReplicaTargets;
@@ -100,14 +99,16 @@ impl Pusher {
     /// the blob on. Further copies save round trips, so they are sent if they take at most a quarter of one.
     fn targets(&self, repository: &RepositoryName, blob: &CommittedBlob) -> ReplicaTargets {
         let mut targets = self.context.cluster.replica_targets(repository, &blob.digest).unwrap_or_default();
-        let chain = self.context.chain();
-        let find = |node: &NodeId| chain.iter().find(|(other, _)| other == node).map(|(_, found)| found);
-        let is_usable = |node: &NodeId| self.context.cluster.down_for(*node).is_none();
+        let mut candidates = self.context.candidates(|peer| targets.stand_ins.contains(&peer.node));
+        candidates.retain(|candidate| !candidate.is_paused && self.context.cluster.down_for(candidate.node).is_none());
         for group in &mut targets.groups {
-            group.retain(|node| find(node).is_some_and(|found| !found.is_paused) && is_usable(node));
+            group.retain(|node| candidates.iter().any(|candidate| candidate.node == *node));
         }
-        sort_targets(&mut targets, &chain);
-        let first = targets.groups.iter().flatten().next().and_then(find);
+        let group_of = |node: NodeId| targets.groups.iter().find(|group| group.first() == Some(&node));
+        candidates.retain(|candidate| group_of(candidate.node).is_some());
+        let chain = self.context.rank(&candidates);
+        targets.groups = chain.iter().filter_map(|candidate| group_of(candidate.node)).cloned().collect();
+        let first = chain.first();
         let in_flight = first.and_then(|first| Some(first.speed? * first.round_trip?.as_secs_f64()));
         let spare_bytes = SPARE_BYTES_MIN.max(in_flight.unwrap_or(0.0) as u64 / 4);
         targets.needed = targets.needed.min(1 + (spare_bytes / blob.size.max(1)) as usize);

@@ -26,10 +26,8 @@ use tonic::metadata::MetadataValue;
 
 use super::chain::{Chain, Role};
 use crate::context::{Context, OpenUpload};
-use crate::model::chain::sort_targets;
 use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
 use crate::model::error::BoxError;
-use crate::model::recent::RecentSet;
 use crate::peers::{network, wire};
 
 /// A receiver is replaced if it acknowledges nothing for this long, and no bytes move towards it.
@@ -63,18 +61,12 @@ pub(super) struct Sender {
     pub(super) member_order: Digest,
     pub(super) input: watch::Sender<Input>,
     pub(super) chain: watch::Sender<Chain>,
-    pub(super) history: Arc<History>,
+    pub(super) totals: Arc<Totals>,
     pub(super) stop: CancellationToken,
 }
 
-/// What all uploads to this node share.
-#[derive(Default)]
-pub(super) struct History {
-    /// Set for a minute after one has tried a second copy. That bounds the share of an uplink that is spent in vain.
-    probed: RecentSet<()>,
-    /// The bytes that each node has acknowledged.
-    totals: Mutex<HashMap<NodeId, u64>>,
-}
+/// The bytes that each node has acknowledged of all uploads to this node.
+pub(super) type Totals = Mutex<HashMap<NodeId, u64>>;
 
 /// Tells nodes to delete their bytes of an upload. One that does not answer deletes them when they expire.
 pub(super) fn discard_at(context: &Context, session: SessionKey, nodes: impl Iterator<Item = NodeId>) {
@@ -141,19 +133,15 @@ impl Sender {
     /// Applies changes of the placement and of the nodes, and moves slow receivers.
     pub(super) fn review(&self, now: Instant) {
         let context = &self.context;
-        let Ok(mut targets) = context.cluster.replica_targets(&self.repository, &self.member_order) else { return };
-        let candidates = context.chain();
-        sort_targets(&mut targets, &candidates);
-        let may_probe = || !self.history.probed.contains(&()) && self.history.probed.insert(());
+        let Ok(targets) = context.cluster.replica_targets(&self.repository, &self.member_order) else { return };
+        let candidates = context.candidates(|peer| targets.stand_ins.contains(&peer.node));
+        let distances = |from, to| context.cluster.reported_round_trip(from, to);
+        let total_of = |node| self.totals.lock().get(&node).copied().unwrap_or(0);
         self.chain.send_modify(|chain| {
-            discard_at(context, self.session, chain.set_targets(targets, &candidates, now).into_iter());
-            chain.review(now, &|node| self.history.totals.lock().get(&node).copied().unwrap_or(0), may_probe);
-            for (node, is_slow) in chain.verdicts.drain(..) {
-                tracing::debug!(peer_member = %context.cluster.peer_name(node).member, is_slow, "relay chain reordered");
-                context.slow_nodes.remove(&node);
-                if is_slow {
-                    context.slow_nodes.insert(node);
-                }
+            discard_at(context, self.session, chain.set_targets(targets, &candidates, &distances, now).into_iter());
+            if let Some(node) = chain.review(now, &total_of, &distances) {
+                tracing::debug!(peer_member = %context.cluster.peer_name(node).member, "slow node moved in the relay chain");
+                context.slow_nodes.insert(node);
             }
         });
     }
@@ -275,7 +263,7 @@ impl Sender {
                 continue;
             }
             let gain = reply.staged_bytes.saturating_sub(acked);
-            *self.history.totals.lock().entry(node).or_default() += gain;
+            *self.totals.lock().entry(node).or_default() += gain;
             let lead_bytes = window.lock().as_mut().map_or(0, |window| {
                 window.record_ack(gain);
                 window.lead_bytes()

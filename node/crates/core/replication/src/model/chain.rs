@@ -1,13 +1,13 @@
 //! The order of the relay chain. Does no I/O.
 //!
-//! A new blob passes from its origin through all other regions in turn, so each sends it once, and all finish in about
-//! the time of one transfer. The origin alone decides the order, and announces it to its peers.
+//! A new blob passes from its origin through all other regions in turn, so each sends it once. [`rank`] is the only
+//! function that orders them: for running uploads, for small blobs, and for the order that an origin announces.
 
 use std::time::Duration;
 
 use domain::{Digest, NodeId};
 
-use super::metadata::{Peer, ReplicaTargets};
+use super::metadata::Peer;
 use super::order::rank_in_region;
 
 /// Speeds within this factor count as equal, so that distance decides.
@@ -15,13 +15,21 @@ const SPEED_MARGIN: f64 = 2.0;
 /// Round trips count as equal within a tenth and this much, so that jitter does not change the order.
 const JITTER: Duration = Duration::from_millis(2);
 
+/// The round trip that the first of two other nodes has reported for the second.
+pub(crate) type Distances<'a> = &'a dyn Fn(NodeId, NodeId) -> Option<Duration>;
+
 /// What the origin knows about another node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Candidate {
-    /// `None` if it does not answer.
+    pub(crate) node: NodeId,
+    /// From the origin. `None` if it does not answer.
     pub(crate) round_trip: Option<Duration>,
     pub(crate) is_sibling: bool,
+    /// It is outside the placement.
+    pub(crate) is_stand_in: bool,
     pub(crate) is_paused: bool,
+    /// It may stop at any moment, and a sibling can take its place.
+    pub(crate) is_cordoned: bool,
     /// It has a bandwidth limit.
     pub(crate) is_limited: bool,
     /// It has recently held up a chain.
@@ -30,48 +38,64 @@ pub(crate) struct Candidate {
     pub(crate) speed: Option<f64>,
 }
 
+/// Why a node comes late in the chain. Each field outweighs those after it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Handicap {
+    is_down: bool,
+    is_stand_in: bool,
+    is_paused: bool,
+    is_cordoned: bool,
+    is_limited: bool,
+    pub(crate) is_slow: bool,
+}
+
+impl Handicap {
+    /// True if the two would be equal if both were slow.
+    pub(crate) fn is_equal_if_slow(self, other: Handicap) -> bool {
+        Handicap { is_slow: true, ..self } == Handicap { is_slow: true, ..other }
+    }
+}
+
 impl Candidate {
-    /// Whether it is worth sending to this node as well, to compare it with `current`.
-    pub(crate) fn may_outrun(&self, current: &Candidate) -> bool {
-        let is_known_slow = self.speed.zip(current.speed).is_some_and(|(own, other)| own < other * SPEED_MARGIN);
-        self.is_unhindered() && !is_known_slow
+    pub(crate) fn handicap(&self) -> Handicap {
+        let Candidate { is_stand_in, is_paused, is_cordoned, is_limited, is_slow, .. } = *self;
+        Handicap { is_down: self.round_trip.is_none(), is_stand_in, is_paused, is_cordoned, is_limited, is_slow }
     }
 
-    fn is_unhindered(&self) -> bool {
-        self.round_trip.is_some() && !self.is_paused && !self.is_limited && !self.is_slow
-    }
-}
-
-/// Sorts the peers of `origin` into the order of its chain: the nearest first, and last those that would hold up the
-/// rest. Equals follow the origin by their ids, so that the chains of all origins use the same links.
-pub(crate) fn sort(origin: NodeId, nodes: &mut [(NodeId, Candidate)]) {
-    let usable = nodes.iter().map(|(_, node)| node).filter(|node| node.is_unhindered() && !node.is_sibling);
-    let fastest = usable.filter_map(|node| node.speed).fold(0.0, f64::max);
-    let class = |node: &Candidate| {
-        let is_slow = node.is_slow || node.speed.is_some_and(|speed| speed * SPEED_MARGIN < fastest);
-        (node.round_trip.is_none(), node.is_paused, node.is_limited, is_slow)
-    };
-    let precedes = |(one_id, one): &(NodeId, Candidate), (other_id, other): &(NodeId, Candidate)| {
-        let [near, far] = [one, other].map(|node| node.round_trip.unwrap_or_default());
-        let is_equal = near.abs_diff(far) <= near.min(far) / 10 + JITTER;
-        let ring = |node: &NodeId| node.0.wrapping_sub(origin.0);
-        let is_before = if is_equal { ring(one_id) < ring(other_id) } else { near < far };
-        if class(one) == class(other) { is_before } else { class(one) < class(other) }
-    };
-    // Being equal within a margin is not transitive, which the standard sorts require.
-    for end in 1..nodes.len() {
-        let position = nodes[..end].iter().position(|earlier| precedes(&nodes[end], earlier));
-        nodes[position.unwrap_or(end)..=end].rotate_right(1);
+    /// True if the origin has measured another region that could take its place to be much faster.
+    pub(crate) fn is_outrun(&self, all: &[Candidate]) -> bool {
+        let rivals = all.iter().filter(|other| !other.is_sibling && other.handicap().is_equal_if_slow(self.handicap()));
+        let fastest = rivals.filter_map(|other| other.speed).fold(0.0, f64::max);
+        self.speed.is_some_and(|speed| speed * SPEED_MARGIN < fastest)
     }
 }
 
-/// Sorts the groups into the order of the chain, with the stand-ins just before the regions that do not answer.
-pub(crate) fn sort_targets(targets: &mut ReplicaTargets, chain: &[(NodeId, Candidate)]) {
-    targets.groups.sort_by_key(|group| {
-        let position = chain.iter().position(|(node, _)| group.contains(node));
-        let is_down = position.is_none_or(|position| chain[position].1.round_trip.is_none());
-        (is_down, group.iter().any(|node| targets.stand_ins.contains(node)), position)
-    });
+/// Returns the candidates in the order of the chain. Each hop goes to the nearest of the remaining nodes that have the
+/// least [`Handicap`]. Equals follow the origin by their ids, so that the chains of all origins use the same links.
+pub(crate) fn rank(origin: NodeId, candidates: &[Candidate], distances: Distances<'_>) -> Vec<Candidate> {
+    let with_handicap = |candidate: &Candidate| {
+        let is_slow = candidate.is_slow || candidate.is_outrun(candidates);
+        (Handicap { is_slow, ..candidate.handicap() }, *candidate)
+    };
+    let mut remaining = Vec::from_iter(candidates.iter().map(with_handicap));
+    let mut chain: Vec<Candidate> = Vec::new();
+    while let Some(least) = remaining.iter().map(|(handicap, _)| *handicap).min() {
+        let eligible = remaining.iter().enumerate().filter(|(_, (handicap, _))| *handicap == least);
+        let hops = Vec::from_iter(eligible.map(|(index, (_, to))| (index, to.node, hop(chain.last(), to, distances))));
+        let shortest = hops.iter().map(|(.., length)| *length).min().unwrap_or_default();
+        let nearest = hops.iter().filter(|(.., length)| *length - shortest <= shortest / 10 + JITTER);
+        let Some((index, ..)) = nearest.min_by_key(|(_, node, _)| node.0.wrapping_sub(origin.0)) else { break };
+        chain.push(remaining.swap_remove(*index).1);
+    }
+    chain
+}
+
+/// The round trip of a hop. The distance from the origin replaces one that no node has reported. It also applies to
+/// stand-ins, so that the same ones are chosen whichever regions precede them.
+fn hop(from: Option<&Candidate>, to: &Candidate, distances: Distances<'_>) -> Duration {
+    let from = from.filter(|_| !to.is_stand_in);
+    let reported = from.and_then(|from| distances(from.node, to.node).max(distances(to.node, from.node)));
+    reported.or(to.round_trip).unwrap_or_default()
 }
 
 /// The node from which `own` reads a recorded blob. `chain` begins with the origin. In each region, a holder passes the
@@ -98,33 +122,78 @@ pub(crate) fn predecessor(
 mod tests {
     use super::*;
 
-    fn at(milliseconds: u64) -> Candidate {
-        Candidate { round_trip: Some(Duration::from_millis(milliseconds)), ..Candidate::default() }
+    /// Round trips in milliseconds between Frankfurt, Virginia, Mumbai, Oregon and Singapore, which are nodes 0 to 4.
+    const WORLD: [[u64; 5]; 5] = [
+        [0, 90, 115, 145, 160],
+        [90, 0, 190, 65, 215],
+        [115, 190, 0, 220, 55],
+        [145, 65, 220, 0, 165],
+        [160, 215, 55, 165, 0],
+    ];
+
+    fn at(node: u64, milliseconds: u64) -> Candidate {
+        Candidate { node: NodeId(node), round_trip: Some(Duration::from_millis(milliseconds)), ..Candidate::default() }
     }
 
-    fn sorted(origin: u64, nodes: &[(u64, Candidate)]) -> Vec<u64> {
-        let mut nodes = Vec::from_iter(nodes.iter().map(|(id, node)| (NodeId(*id), *node)));
-        sort(NodeId(origin), &mut nodes);
-        nodes.iter().map(|(id, _)| id.0).collect()
+    fn from_frankfurt(nodes: &[u64]) -> Vec<Candidate> {
+        nodes.iter().map(|node| at(*node, WORLD[0][*node as usize])).collect()
+    }
+
+    fn in_the_world(from: NodeId, to: NodeId) -> Option<Duration> {
+        Some(Duration::from_millis(WORLD[from.0 as usize][to.0 as usize]))
+    }
+
+    fn ranked(origin: u64, candidates: &[Candidate], distances: Distances<'_>) -> Vec<u64> {
+        rank(NodeId(origin), candidates, distances).iter().map(|candidate| candidate.node.0).collect()
+    }
+
+    #[test]
+    fn each_hop_goes_to_the_nearest_remaining_region() {
+        assert_eq!(ranked(0, &from_frankfurt(&[1, 2, 3, 4]), &in_the_world), [1, 3, 4, 2]);
+        assert_eq!(ranked(0, &from_frankfurt(&[2, 3, 4]), &in_the_world), [2, 4, 3], "a placement without Virginia");
+    }
+
+    #[test]
+    fn distance_from_the_origin_replaces_one_that_is_not_reported() {
+        assert_eq!(ranked(0, &from_frankfurt(&[4, 3, 2, 1]), &|_, _| None), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn hop_avoids_a_link_that_either_end_reports_as_broken() {
+        for broken in [(1, 3), (3, 1)] {
+            let distances = |from: NodeId, to: NodeId| {
+                if (from.0, to.0) == broken { Some(Duration::MAX) } else { in_the_world(from, to) }
+            };
+            assert_eq!(ranked(0, &from_frankfurt(&[1, 2, 3, 4]), &distances), [1, 2, 4, 3]);
+        }
+    }
+
+    #[test]
+    fn stand_ins_follow_by_their_distance_from_the_origin() {
+        let mut candidates = from_frankfurt(&[1, 2, 3, 4]);
+        candidates[..3].iter_mut().for_each(|candidate| candidate.is_stand_in = true);
+        assert_eq!(ranked(0, &candidates, &in_the_world), [4, 1, 2, 3]);
     }
 
     #[test]
     fn nearest_region_goes_first_unless_it_would_hold_up_the_rest() {
-        let nodes = [
-            (1, Candidate::default()),
-            (2, Candidate { is_paused: true, ..at(10) }),
-            (3, Candidate { is_limited: true, speed: Some(900.0), ..at(10) }),
-            (4, Candidate { is_slow: true, ..at(20) }),
-            (5, Candidate { speed: Some(10.0), ..at(10) }),
-            (6, Candidate { speed: Some(100.0), ..at(150) }),
-            (7, Candidate { speed: Some(60.0), ..at(80) }),
+        let candidates = [
+            Candidate { round_trip: None, ..at(1, 0) },
+            Candidate { is_stand_in: true, ..at(2, 10) },
+            Candidate { is_paused: true, ..at(3, 10) },
+            Candidate { is_cordoned: true, ..at(4, 10) },
+            Candidate { is_limited: true, speed: Some(900.0), ..at(5, 10) },
+            Candidate { is_slow: true, ..at(6, 20) },
+            Candidate { speed: Some(10.0), ..at(7, 10) },
+            Candidate { speed: Some(100.0), ..at(8, 150) },
+            Candidate { speed: Some(60.0), ..at(9, 80) },
         ];
-        assert_eq!(sorted(9, &nodes), [7, 6, 5, 4, 3, 2, 1]);
+        assert_eq!(ranked(0, &candidates, &|_, _| None), [9, 8, 7, 6, 5, 4, 3, 2, 1]);
     }
 
     #[test]
     fn equally_distant_regions_follow_the_origin_despite_jitter() {
-        assert_eq!(sorted(3, &[(1, at(99)), (2, at(104)), (4, at(108)), (5, at(100))]), [4, 5, 1, 2]);
+        assert_eq!(ranked(3, &[at(1, 99), at(2, 104), at(4, 108), at(5, 100)], &|_, _| None), [4, 5, 1, 2]);
     }
 
     #[test]
@@ -139,6 +208,7 @@ mod tests {
             is_paused: false,
             is_ready: true,
             is_witness: false,
+            is_cordoned: false,
         });
         let source = |own, holders: &[u64], fetchers: &[u64]| {
             let [holders, fetchers] = [holders, fetchers].map(|ids| Vec::from_iter(ids.iter().copied().map(NodeId)));

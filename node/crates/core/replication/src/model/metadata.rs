@@ -103,6 +103,8 @@ pub(crate) struct Peer {
     /// Its member has finished its backfill.
     pub(crate) is_ready: bool,
     pub(crate) is_witness: bool,
+    /// It is cordoned, and has a sibling that can take its place.
+    pub(crate) is_cordoned: bool,
 }
 
 /// How messages and logs name a node.
@@ -145,7 +147,7 @@ pub(crate) struct ReplicaTargets {
     /// Replicas required in addition to this member's.
     pub(crate) needed: usize,
     /// The nodes of each other failure domain, best first. Only one node of a group may get the blob, because a second
-    /// would add nothing to the durability, and may cost a WAN transfer.
+    /// would add nothing to the durability, and may cost a WAN transfer. `model::chain` orders the groups.
     pub(crate) groups: Vec<Vec<NodeId>>,
     /// The nodes of `groups` that are outside the placement, and may stand in.
     pub(crate) stand_ins: Vec<NodeId>,

@@ -129,6 +129,7 @@ mod tests {
                 is_paused: false,
                 is_ready: true,
                 is_witness: false,
+                is_cordoned: false,
             };
             Supplier { peer, supply: Supply::Nothing, is_wanted: true, idle_ms: u64::MAX }
         })

@@ -13,7 +13,7 @@ use prost::Message as _;
 use proto::blobs::stage_request::Part;
 use proto::blobs::{ReadRequest, StageKind, StageOptions, StageReply, StageRequest};
 use runtime::{TaskKind, clock};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -42,11 +42,10 @@ pub(super) async fn begin(
     shared: &Arc<ServeState>,
     request: Request<Streaming<StageRequest>>,
 ) -> Result<Response<ReceiverStream<Result<StageReply, Status>>>, Status> {
-    let slot = shared.stage_slots.clone().try_acquire_owned();
-    let slot = slot.map_err(|_| Status::resource_exhausted("too many uploads are being replicated to this node"))?;
     let options = request.metadata().get_bin(STAGE_OPTIONS_KEY).and_then(|value| value.to_bytes().ok());
     let options = options.and_then(|bytes| StageOptions::decode(bytes).ok());
     let options = options.ok_or_else(|| Status::invalid_argument("the stage options are missing or malformed"))?;
+    let slot = take_slot(shared, options.kind())?;
     let mut receiver = Receiver::open(shared, &options).await?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
     let mut response = Response::new(ReceiverStream::new(stream));
@@ -64,6 +63,14 @@ pub(super) async fn begin(
         drop(slot);
     });
     Ok(response)
+}
+
+/// Background streams never take a slot that an awaited stream, or a request to discard an upload, could need.
+fn take_slot(shared: &ServeState, kind: StageKind) -> Result<OwnedSemaphorePermit, Status> {
+    let reserved = (kind != StageKind::Relayed).then_some(&shared.awaited_slots);
+    let mut pools = reserved.into_iter().chain([&shared.background_slots]);
+    let slot = pools.find_map(|pool| pool.clone().try_acquire_owned().ok());
+    slot.ok_or_else(|| Status::resource_exhausted("too many uploads are being replicated to this node"))
 }
 
 struct Receiver {

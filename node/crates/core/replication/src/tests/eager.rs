@@ -126,6 +126,24 @@ async fn dead_receiver_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn background_stream_takes_no_slot_of_an_awaited_one() {
+    let cluster = TestCluster::new();
+    let origin = Node::start(&cluster, 1).await;
+    let awaited = Node::start(&cluster, 2).await;
+    let background = Node::start(&cluster, 3).await;
+    let last = Node::start(&cluster, 4).await;
+    let reserved = awaited.serve_state.awaited_slots.available_permits();
+    for node in [&awaited, &background] {
+        node.serve_state.background_slots.forget_permits(usize::MAX);
+    }
+    let _running = upload(&origin, &content(LENGTH, 8), None).await;
+    await_staged(&awaited, LENGTH).await;
+    await_staged(&last, LENGTH).await;
+    assert_eq!(staged_bytes(&background), 0);
+    assert_eq!(background.serve_state.awaited_slots.available_permits(), reserved);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn upload_beyond_the_stream_limit_is_not_streamed() {
     let cluster = TestCluster::new();
     let (origin, receiver) = (Node::start(&cluster, 1).await, Node::start(&cluster, 2).await);

@@ -390,6 +390,7 @@ impl Cluster for FakeCluster {
             is_paused: false,
             is_ready: *node != self.node || !rows.lagging_rows.contains(node),
             is_witness: false,
+            is_cordoned: false,
         };
         Ok(rows.addresses.keys().map(peer).collect())
     }
@@ -400,13 +401,12 @@ impl Cluster for FakeCluster {
         let is_single = rows.addresses.keys().all(|node| rows.region_of(*node) == rows.region_of(self.node));
         let durability = if is_single { Durability::Majority } else { Durability::AtLeast(2) };
         let rule = rows.failure_domains().for_blobs(durability, &Placement::Everywhere, None);
-        let round_trip = Some(Duration::ZERO);
         let target = |node: &NodeId| Target {
             node: *node,
             member: member_of(*node),
             is_paused: false,
             is_cordoned: false,
-            round_trip,
+            is_down: false,
         };
         Ok(group_targets(&rule, &[member_of(self.node)], rows.addresses.keys().map(target).collect(), digest))
     }

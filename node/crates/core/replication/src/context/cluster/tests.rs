@@ -17,14 +17,14 @@ fn domains(regions: &[u32]) -> FailureDomains {
     FailureDomains((1..).map(MemberId).zip(regions.iter().map(member)).collect())
 }
 
-/// The targets of an upload to member 1. Each member has the node with its id, and higher ids are farther away.
+/// The targets of an upload to member 1. Each member has the node with its id.
 fn targets(domains: &FailureDomains, durability: Durability, digest: &Digest, down: u32) -> ReplicaTargets {
     let target = |member: &MemberId| Target {
         node: NodeId(member.0.into()),
         member: *member,
         is_paused: false,
         is_cordoned: false,
-        round_trip: (member.0 != down).then_some(Duration::from_millis(member.0.into())),
+        is_down: member.0 == down,
     };
     let rule = domains.for_blobs(durability, &Placement::Everywhere, Some(MemberId(1)));
     group_targets(&rule, &[MemberId(1)], domains.0.keys().map(target).collect(), digest)
@@ -66,20 +66,18 @@ fn upload_goes_to_the_first_reachable_member_of_a_region() {
 }
 
 #[test]
-fn upload_goes_to_a_cordoned_member_last() {
-    for regions in [[1, 1, 1], [1, 2, 2]] {
-        let rule = domains(&regions).for_blobs(Durability::Majority, &Placement::Everywhere, Some(MemberId(1)));
-        for cordoned in [2_u32, 3] {
-            let target = |id: u32| Target {
-                node: NodeId(id.into()),
-                member: MemberId(id),
-                is_paused: false,
-                is_cordoned: id == cordoned,
-                round_trip: Some(Duration::ZERO),
-            };
-            let found = group_targets(&rule, &[MemberId(1)], vec![target(2), target(3)], &Digest::Sha256([1; 32]));
-            assert_eq!(found.groups.concat()[1], NodeId(cordoned.into()));
-        }
+fn upload_goes_to_the_cordoned_member_of_a_region_last() {
+    let rule = domains(&[1, 2, 2]).for_blobs(Durability::Majority, &Placement::Everywhere, Some(MemberId(1)));
+    for cordoned in [2_u32, 3] {
+        let target = |id: u32| Target {
+            node: NodeId(id.into()),
+            member: MemberId(id),
+            is_paused: false,
+            is_cordoned: id == cordoned,
+            is_down: false,
+        };
+        let found = group_targets(&rule, &[MemberId(1)], vec![target(2), target(3)], &Digest::Sha256([1; 32]));
+        assert_eq!(found.groups[0][1], NodeId(cordoned.into()));
     }
 }
 

@@ -17,7 +17,9 @@ struct Upload {
     chain: Chain,
     now: Instant,
     targets: ReplicaTargets,
-    candidates: Vec<(NodeId, Candidate)>,
+    candidates: Vec<Candidate>,
+    /// The nodes that the chain has found to be slow.
+    slow: Vec<u64>,
 }
 
 /// When each receiver had all bytes, and how many the origin sent.
@@ -31,13 +33,14 @@ fn upload(receivers: u64, needed: usize) -> Upload {
     let groups = (1..=receivers).map(|node| vec![NodeId(node)]).collect();
     let now = clock::now();
     let targets = ReplicaTargets { needed, groups, stand_ins: Vec::new() };
-    Upload { chain: Chain::new(now), now, targets, candidates: (1..=9).map(|it| (NodeId(it), near)).collect() }
+    let candidates = (1..=9).map(|node| Candidate { node: NodeId(node), ..near }).collect();
+    Upload { chain: Chain::new(NodeId(0), now), now, targets, candidates, slow: Vec::new() }
 }
 
 impl Upload {
     /// Each receiver with its source, and whether the client waits for it.
     fn hops(&mut self) -> Vec<(u64, u64, bool)> {
-        self.chain.set_targets(self.targets.clone(), &self.candidates, self.now);
+        self.chain.set_targets(self.targets.clone(), &self.candidates, &|_, _| None, self.now);
         self.chain.roles().map(|(node, role)| (role.source.map_or(0, |it| it.0), node.0, role.is_awaited)).collect()
     }
 
@@ -45,15 +48,12 @@ impl Upload {
     fn run(&mut self, uplink: impl Fn(u64) -> u64, pair: impl Fn(u64, u64) -> u64) -> Outcome {
         let mut outcome = Outcome { finished: vec![None; self.targets.groups.len()], sent: 0 };
         let mut length = 0;
-        let mut may_probe = true;
         for tick in 0..4 * LIMIT {
             let hops = self.hops();
             while length < SIZE && self.chain.keep_up_with(length) {
                 length += MIB / 4;
             }
-            if length < SIZE {
-                self.chain.record_pause(TICK);
-            } else if self.chain.have(SIZE) {
+            if length == SIZE && self.chain.have(SIZE) {
                 self.chain.record_size(SIZE);
             }
             let bytes = |node| if node == 0 { length } else { self.chain.acked(NodeId(node)) };
@@ -64,12 +64,16 @@ impl Upload {
             }));
             for (from, to, before, step) in steps {
                 self.chain.record_ack(NodeId(to), before + step, if from == 0 { 10 * step } else { 0 });
+                if from == 0 {
+                    self.candidates[to as usize - 1].speed = Some(uplink(0).min(pair(0, to)) as f64);
+                }
                 outcome.sent += if from == 0 { step } else { 0 };
                 outcome.finished[to as usize - 1] = (before + step == SIZE).then_some(tick);
             }
             self.now += TICK;
             let totals = Vec::from_iter((0..10).map(|node| self.chain.acked(NodeId(node))));
-            self.chain.review(self.now, &|node| totals[node.0 as usize], || std::mem::take(&mut may_probe));
+            let slow = self.chain.review(self.now, &|node| totals[node.0 as usize], &|_, _| None);
+            self.slow.extend(slow.map(|node| node.0));
         }
         outcome
     }
@@ -84,20 +88,28 @@ impl Outcome {
 }
 
 #[test]
-fn origin_sends_about_one_copy_to_any_number_of_regions() {
+fn origin_sends_one_copy_to_any_number_of_regions() {
     for receivers in [1, 2, 3, 4, 8] {
         let outcome = upload(receivers, receivers.div_ceil(2) as usize).run(|_| FAST, |_, _| FAST);
         outcome.assert_finished(0, 16);
-        assert!(outcome.sent < SIZE * 12 / 10, "{receivers} receivers got {} bytes", outcome.sent);
+        assert_eq!(outcome.sent, SIZE, "{receivers} receivers");
     }
 }
 
 #[test]
 fn region_that_receives_slowly_or_not_at_all_delays_the_others_for_seconds() {
-    for (slow, rate) in [(1, SLOW), (2, SLOW), (3, SLOW), (2, 0), (3, 0)] {
+    for (slow, rate) in [(2, SLOW), (3, SLOW), (2, 0), (3, 0)] {
         let outcome = upload(4, 2).run(|_| FAST, |_, to| if to == slow { rate } else { FAST });
         outcome.assert_finished(slow as usize, 32);
     }
+}
+
+#[test]
+fn slow_first_region_moves_back_if_another_link_is_known_to_be_faster() {
+    let mut upload = upload(4, 2);
+    upload.candidates[2].speed = Some(FAST as f64);
+    upload.run(|_| FAST, |_, to| if to == 1 { SLOW } else { FAST }).assert_finished(1, 32);
+    assert_eq!(upload.slow, [1]);
 }
 
 #[test]
@@ -113,17 +125,34 @@ fn region_that_sends_slowly_moves_to_the_end() {
         let mut upload = upload(4, 2);
         upload.run(|node| if node == slow { SLOW } else { FAST }, |_, _| FAST).assert_finished(0, 36);
         assert_eq!(upload.hops()[3].1, slow);
-        assert_eq!(upload.chain.verdicts.last(), Some(&(NodeId(slow), true)));
+        assert_eq!(upload.slow.last(), Some(&slow));
     }
 }
 
 #[test]
-fn origin_bypasses_a_slow_pair_early_only_if_the_client_needs_both() {
-    let pair = |from, _| if from == 0 { FAST } else { SLOW };
-    upload(2, 2).run(|_| 2 * FAST, pair).assert_finished(0, 16);
-    let outcome = upload(2, 1).run(|_| FAST, pair);
-    outcome.assert_finished(2, 8);
-    assert!(outcome.finished[1].is_some());
+fn last_two_regions_swap_only_if_the_client_needs_both() {
+    let uplink = |node| if node == 1 { SLOW } else { FAST };
+    upload(2, 2).run(uplink, |_, _| FAST).assert_finished(0, 16);
+    let mut upload = upload(2, 1);
+    upload.run(uplink, |_, _| FAST).assert_finished(2, 8);
+    assert_eq!(upload.hops(), [(0, 1, true), (1, 2, false)]);
+}
+
+#[test]
+fn receivers_are_ranked_again_after_a_failure_but_not_for_jitter() {
+    // The nodes lie on a line, on which node 3 is between 1 and 2.
+    let position = |node: NodeId| [0_u64, 100, 300, 200, 400][node.0 as usize];
+    let distances = |from, to| Some(Duration::from_millis(position(from).abs_diff(position(to))));
+    let Upload { mut chain, now, targets, mut candidates, .. } = upload(4, 2);
+    let order = |chain: &mut Chain, candidates: &[Candidate]| {
+        chain.set_targets(targets.clone(), candidates, &distances, now);
+        Vec::from_iter(chain.roles().map(|(node, _)| node.0))
+    };
+    assert_eq!(order(&mut chain, &candidates), [1, 3, 2, 4]);
+    candidates[3].round_trip = Some(Duration::from_millis(50));
+    assert_eq!(order(&mut chain, &candidates), [1, 3, 2, 4]);
+    chain.record_failure(NodeId(2), now);
+    assert_eq!(order(&mut chain, &candidates), [4, 3, 1]);
 }
 
 #[test]
@@ -141,6 +170,7 @@ fn client_waits_for_as_many_receivers_as_the_durability_needs() {
 fn failed_receiver_is_bypassed_and_returns_at_the_end() {
     let mut upload = upload(3, 2);
     upload.hops();
+    upload.chain.record_ack(NodeId(2), 10 * MIB, 0);
     upload.chain.record_failure(NodeId(1), upload.now);
     assert_eq!(upload.hops(), [(0, 2, true), (2, 3, true)]);
     upload.now += RETRY_AFTER;
@@ -152,8 +182,8 @@ fn failed_receiver_is_bypassed_and_returns_at_the_end() {
 #[test]
 fn paused_regions_and_stand_ins_take_part_only_while_the_others_do_not_suffice() {
     let mut upload = upload(4, 1);
-    upload.candidates[0].1.is_paused = true;
-    upload.targets.stand_ins = vec![NodeId(2), NodeId(3)];
+    upload.candidates[0].is_paused = true;
+    upload.candidates[1..3].iter_mut().for_each(|candidate| candidate.is_stand_in = true);
     assert_eq!(upload.hops(), [(0, 4, true)]);
     upload.targets.needed = 3;
     assert_eq!(upload.hops(), [(0, 4, true), (4, 1, true), (1, 2, true)]);
@@ -164,7 +194,7 @@ fn paused_regions_and_stand_ins_take_part_only_while_the_others_do_not_suffice()
 #[test]
 fn limited_region_is_awaited_only_until_another_returns() {
     let mut upload = upload(2, 1);
-    upload.candidates[1].1.is_limited = true;
+    upload.candidates[1].is_limited = true;
     upload.hops();
     upload.chain.record_failure(NodeId(1), upload.now);
     assert_eq!(upload.hops(), [(0, 2, true)]);
