@@ -2,6 +2,7 @@
 
 mod abandoned_uploads;
 mod bounded_memory;
+mod expiry;
 pub(crate) mod in_use;
 mod large_clients;
 mod listeners;

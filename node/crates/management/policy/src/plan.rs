@@ -53,8 +53,8 @@ fn interim_settings(
         _ => false,
     };
     let mut interim = new.clone();
-    for group in [Setting::DELETION, Setting::STORAGE].into_iter().filter(|group| old.differs(&new, group)) {
-        interim.fill(group.into_iter().filter(is_needed), &goal);
+    for group in [&Setting::DELETION[..], &Setting::STORAGE].into_iter().filter(|group| old.differs(&new, group)) {
+        interim.fill(group.iter().copied().filter(is_needed), &goal);
     }
     if !wanted.own.contains_key(prefix) && !interim.differs(&new, &Setting::ALL) {
         return None;

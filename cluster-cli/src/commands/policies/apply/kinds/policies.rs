@@ -233,7 +233,7 @@ fn retention_table(rules: &RetentionRules) -> Option<Value> {
 }
 
 fn expiry_table(rules: &[ExpiryRule]) -> Option<Value> {
-    let members = rules.iter().sorted().map(|rule| (rule.pattern.clone(), exact_duration(rule.age_ms).into()));
+    let members = rules.iter().sorted().map(|rule| (rule.pattern.clone(), Value::String(exact_duration(rule.age_ms))));
     (!rules.is_empty()).then(|| Value::Table(members.collect()))
 }
 

@@ -267,7 +267,7 @@ impl Chain {
         });
     }
 
-    /// Takes a receiver out until its retry. Another node of its group replaces it, unless it may be back soon with its bytes.
+    /// Another node of its group replaces the receiver, unless that may be back soon with its bytes.
     pub(super) fn record_failure(&mut self, node: NodeId, now: Instant) {
         let Some(index) = self.receivers.iter().position(|receiver| receiver.node() == node) else { return };
         let mut receiver = self.receivers.remove(index);

@@ -140,7 +140,7 @@ impl Sender {
         self.chain.send_modify(|chain| {
             discard_at(context, self.session, chain.set_targets(targets, &candidates, &distances, now).into_iter());
             if let Some(node) = chain.review(now, &total_of, &distances) {
-                tracing::debug!(peer_member = %context.cluster.peer_name(node).member, "slow node moved in the relay chain");
+                tracing::debug!(peer_member = %context.cluster.peer_name(node).member, "relay chain reordered");
                 context.slow_nodes.insert(node);
             }
         });

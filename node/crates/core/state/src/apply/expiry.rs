@@ -1,7 +1,7 @@
 //! Expiry: deletes the tags that match a pattern and are no longer pushed or used, and the images that only they need.
 //!
-//! For the tags that it matches, a rule acts like the retention rule `pulled`, so it shares that rule's evaluation. A tag
-//! is deleted only if every matching rule agrees. The scan for retention finds the candidates.
+//! For the tags that it matches, a rule acts like the retention rule `pulled`, so it shares that rule's evaluation. A
+//! tag is deleted only if every matching rule agrees. The scan for retention finds the candidates.
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
@@ -137,8 +137,8 @@ impl ApplyContext<'_> {
         self.state.set(expiry_key(prefix), rules.map(|rules| ExpiryRow(rules.to_vec())).as_ref())
     }
 
-    /// Has the uses under a prefix recorded for these rules. What was recorded for earlier rules counts, if it is precise
-    /// enough.
+    /// Has the uses under a prefix recorded for these rules. What was recorded for earlier rules counts, if it is
+    /// precise enough.
     pub(super) fn set_use_windows(&mut self, is_team: bool, prefix: &str, rules: &[ExpiryRule]) -> Result<(), Error> {
         let before = use_windows(self.state, prefix)?;
         let now_ms = self.now_ms();
