@@ -55,3 +55,14 @@ async fn observed_rate_limit_leaves_the_default_in_force() {
     assert_eq!(statuses, [404, 429]);
     fixture.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_webhook_skips_backfills_unless_it_asks_for_them() {
+    let fixture = Fixture::start().await;
+    for (name, mut body, expected) in [("deploy", json!({}), true), ("all", json!({ "skip_backfill": false }), false)] {
+        body["url"] = fixture.receiver.url.clone().into();
+        fixture.operator.create(&format!("/webhooks/{name}"), body).await;
+        assert_eq!(fixture.operator.get(&format!("/webhooks/{name}")).await["skip_backfill"], expected);
+    }
+    fixture.stop().await;
+}

@@ -86,7 +86,7 @@ pub(crate) enum Preset {
 #[command(after_help = "\
 Examples:
   cluster-cli webhook create ci https://ci.example.com/hook --prefix team --tags 'v*'
-  cluster-cli webhook create deploy https://tokyo.example.com/hook --region tokyo --kind region-ready --skip-backfill
+  cluster-cli webhook create deploy https://tokyo.example.com/hook --region tokyo --kind region-ready
   cluster-cli webhook create gitlab https://gitlab.example.com/api/v4/container_registry_event/events \\
       --preset gitlab --header @authorization.txt")]
 pub(crate) struct WebhookAdd {
@@ -115,9 +115,10 @@ pub(crate) struct WebhookAdd {
     /// all regions
     #[arg(long, value_parser = region_name)]
     pub(crate) region: Option<RegionName>,
-    /// Skip `region-ready` events for existing tags that a joining region backfills. Use this for webhooks that trigger
-    /// deployments
-    #[arg(long)]
+    /// Skip `region-ready` events for existing tags that a joining region backfills, so that a receiver does not deploy
+    /// old versions
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1)]
+    #[arg(default_value_t = true, default_missing_value = "true")]
     pub(crate) skip_backfill: bool,
     /// Extra HTTP header as `Name: value`, or @FILE with one header per line (repeatable)
     #[arg(long = "header", value_name = "HEADER")]

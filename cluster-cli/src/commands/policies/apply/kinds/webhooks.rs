@@ -65,7 +65,7 @@ impl Webhook {
             ("prefix", fields::text(&settings.prefix)),
             ("tags", fields::items(&settings.tags)),
             ("region", fields::text(&settings.region)),
-            ("skip_backfill", fields::flag(settings.skip_backfill)),
+            ("skip_backfill", (!settings.skip_backfill).then(|| false.into())),
             ("timeout", fields::duration(settings.timeout_ms, TIMEOUT_MS)),
             ("threshold", (settings.threshold != THRESHOLD).then(|| settings.threshold.into())),
             ("backoff", fields::duration(settings.backoff_ms, BACKOFF_MS)),
@@ -110,7 +110,7 @@ impl Kind for WebhookKind {
             timeout_ms: table.value("timeout", values::duration_ms).unwrap_or(TIMEOUT_MS),
             threshold: table.value("threshold", parse_count).unwrap_or(THRESHOLD),
             backoff_ms: table.value("backoff", values::duration_ms).unwrap_or(BACKOFF_MS),
-            skip_backfill: table.value("skip_backfill", values::boolean).unwrap_or_default(),
+            skip_backfill: table.value("skip_backfill", values::boolean).unwrap_or(true),
         };
         let destination = read_destination(table, environment);
         let receiver = receiver(&destination.url).unwrap_or_default();

@@ -135,7 +135,7 @@ fn options(settings: &WebhookSettings) -> Settings {
         .with("timeout", [exact_duration(settings.timeout_ms)])
         .with("threshold", [settings.threshold])
         .with("backoff", [exact_duration(settings.backoff_ms)])
-        .with_flag("skip-backfill", settings.skip_backfill)
+        .with("skip-backfill", (!settings.skip_backfill).then_some("false"))
 }
 
 /// A warning if a filter needs a field that none of the chosen kinds of events has.

@@ -14,8 +14,9 @@ impl Complete for SetGrantRequest {
         let Some(grant) = context.access().grant(&self.prefix, &self.grantee) else { return Ok(()) };
         let stored = SetGrantRequest { tags: grant.tags.clone(), ..SetGrantRequest::default() };
         let mut names = self.keep.clone();
-        // Tags cannot limit an admin.
-        drop_if(self.actions.is_none_or(|actions| actions.admin), &mut names, &["tags"]);
+        // Tags limit only pushes and deletions, and never those of an admin.
+        let takes_tags = self.actions.is_some_and(|actions| !actions.admin && (actions.push || actions.delete));
+        drop_if(!takes_tags, &mut names, &["tags"]);
         self.keep(&stored, &names);
         Ok(())
     }

@@ -128,7 +128,7 @@ fn settings(Webhook { settings, owner, owner_member, .. }: &Webhook) -> Html {
         @if let Some(region) = &settings.region { (region) } @else {
             "the leader" @if !owner.is_empty() { " (" (health::cluster::member_name(owner, owner_member)) ")" }
         }
-        @if settings.skip_backfill { ", without backfilled tags" }
+        @if !settings.skip_backfill { ", also for backfilled tags" }
     };
     let retries = html! {
         "Timeout " (ui::duration(settings.timeout_ms)) ". After " (settings.threshold)

@@ -45,6 +45,7 @@ impl Default for WebhookSettings {
             timeout_ms: TIMEOUT_MS,
             threshold: THRESHOLD,
             backoff_ms: BACKOFF_MS,
+            skip_backfill: true,
             ..Default::default()
         })
     }
