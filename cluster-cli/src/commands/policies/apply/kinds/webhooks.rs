@@ -31,6 +31,8 @@ pub(crate) struct Webhook {
     destination: Destination,
     settings: WebhookSettings,
     belongs_to_team: bool,
+    /// A file without `skip_backfill` keeps the stored value, because exports used to leave out `false`.
+    keeps_backfill: bool,
 }
 
 /// Holds secrets, so it implements neither `Debug` nor `Serialize`.
@@ -46,7 +48,13 @@ impl Webhook {
     pub(crate) fn stored(hook: proto::admin::Webhook) -> Webhook {
         let settings = hook.settings.unwrap_or_default();
         let belongs_to_team = !hook.namespace.is_empty();
-        Webhook { receiver: hook.receiver, destination: Destination::default(), settings, belongs_to_team }
+        Webhook {
+            receiver: hook.receiver,
+            destination: Destination::default(),
+            settings,
+            belongs_to_team,
+            keeps_backfill: false,
+        }
     }
 
     /// Leaves out the defaults. Only the diff shows `receiver`, which is not a key of the file.
@@ -65,7 +73,7 @@ impl Webhook {
             ("prefix", fields::text(&settings.prefix)),
             ("tags", fields::items(&settings.tags)),
             ("region", fields::text(&settings.region)),
-            ("skip_backfill", (!settings.skip_backfill).then(|| false.into())),
+            ("skip_backfill", Some(settings.skip_backfill.into())),
             ("timeout", fields::duration(settings.timeout_ms, TIMEOUT_MS)),
             ("threshold", (settings.threshold != THRESHOLD).then(|| settings.threshold.into())),
             ("backoff", fields::duration(settings.backoff_ms, BACKOFF_MS)),
@@ -101,6 +109,7 @@ impl Kind for WebhookKind {
         let format = table.value("format", Format::from_str).unwrap_or(Format::CloudEvents);
         let region = table.value("region", word);
         let kinds = table.list("kinds", EventKind::from_str).unwrap_or_else(|| default_kinds(format, region.is_some()));
+        let skip_backfill = table.value("skip_backfill", values::boolean);
         let settings = WebhookSettings {
             format: format.name().to_owned(),
             kinds: kinds.iter().map(|kind| kind.name().to_owned()).collect(),
@@ -110,12 +119,14 @@ impl Kind for WebhookKind {
             timeout_ms: table.value("timeout", values::duration_ms).unwrap_or(TIMEOUT_MS),
             threshold: table.value("threshold", parse_count).unwrap_or(THRESHOLD),
             backoff_ms: table.value("backoff", values::duration_ms).unwrap_or(BACKOFF_MS),
-            skip_backfill: table.value("skip_backfill", values::boolean).unwrap_or(true),
+            skip_backfill: skip_backfill.unwrap_or(true),
         };
         let destination = read_destination(table, environment);
         let receiver = receiver(&destination.url).unwrap_or_default();
         let id = SECTION.id(&table.value("name", word)?);
-        file.webhooks.insert(id.clone(), Webhook { receiver, destination, settings, belongs_to_team: false });
+        let keeps_backfill = skip_backfill.is_none();
+        file.webhooks
+            .insert(id.clone(), Webhook { receiver, destination, settings, belongs_to_team: false, keeps_backfill });
         Some(id)
     }
 
@@ -126,11 +137,15 @@ impl Kind for WebhookKind {
     fn merge(&self, merge: &Merge<'_>, target: &mut Settings) {
         target.webhooks = merge.complete(
             |all| &all.webhooks,
-            |declared, stored, _| match stored {
-                Some(stored) if declared.receiver.is_empty() => {
-                    Webhook { receiver: stored.receiver.clone(), ..declared }
+            |mut declared, stored, _| {
+                let Some(stored) = stored else { return declared };
+                if declared.receiver.is_empty() {
+                    declared.receiver.clone_from(&stored.receiver);
                 }
-                _ => declared,
+                if declared.keeps_backfill {
+                    declared.settings.skip_backfill = stored.settings.skip_backfill;
+                }
+                declared
             },
         );
         // A node completes a team's webhook in the same way, so the next run finds no difference.

@@ -75,6 +75,13 @@ impl Mutation for ChangeMirrorRequest {
         let subject = format!("{what}the mirror {}", self.name);
         let plan = Plan::new(action, &subject, CliCommand::new("mirror").flag(command).arg(&self.name));
         let plan = plan.unchanged_if(self.change == Some(Change::Pause(before.state == "paused")), &subject);
+        if self.change == Some(Change::Sync(true)) {
+            let tags = context.services().mirrors.foreign_tags(context.view(), &self.name)?;
+            let loss = "the sync overwrites every tag at the target whose image is not stored here, including";
+            return Ok(
+                plan.risk(RiskKind::DeletesImages, (!tags.is_empty()).then(|| format!("{loss} {}", tags.join(", "))))
+            );
+        }
         if self.change != Some(Change::Pause(false)) {
             return Ok(plan);
         }
@@ -85,6 +92,13 @@ impl Mutation for ChangeMirrorRequest {
     }
 
     async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, write, "mirror", write.services().mirrors.change(write.origin(), self.clone()).await)
+        let mirrors = &write.services().mirrors;
+        // Only a sync whose plan has named the loss may cause it.
+        let result = if self.change == Some(Change::Sync(true)) && !plan.change.risks.is_empty() {
+            mirrors.overwrite(write.origin(), &self.name).await
+        } else {
+            mirrors.change(write.origin(), self.clone()).await
+        };
+        report(plan, write, "mirror", result)
     }
 }
