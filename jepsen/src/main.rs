@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! injected_bugs, smoke, wan_benchmark   subcommands
+//! failures                              every recommended layout against every single failure
 //! liveness                              lasting faults of networks that half work
 //! regions                               a cluster with default settings and no workload
 //! runner                                runs scenarios in sequence and prints their results
@@ -25,6 +26,7 @@ mod canary;
 mod checker;
 mod clock;
 mod coverage;
+mod failures;
 mod fault;
 mod injected_bugs;
 mod invariant;
@@ -79,6 +81,8 @@ enum Command {
     Links(wan_benchmark::Options),
     /// Check that ready nodes serve clients while the network half works
     Liveness(liveness::Options),
+    /// Check that every recommended layout survives any one failure
+    Failures(failures::Options),
     /// List the scenarios, with their regions and members per region
     List,
     /// Check a recorded run again and regenerate its report
@@ -124,6 +128,7 @@ fn main() -> ExitCode {
         Command::Planted(options) => injected_bugs::run(&options),
         Command::Links(options) => measure(&options),
         Command::Liveness(options) => liveness::run(&options).map(Into::into),
+        Command::Failures(options) => failures::run(&options).map(Into::into),
         Command::List => {
             list();
             Ok(ExitCode::SUCCESS)

@@ -38,7 +38,8 @@ use tokio::time::Instant;
 pub(crate) use self::member::{Member, Node};
 pub(crate) use self::namespace::HARNESS_ADDRESS;
 pub(crate) use self::store::Store;
-pub(crate) use self::volume::Volume;
+pub(crate) use self::volume::{Ballast, Volume};
+pub(crate) use self::wan::ImpairmentGuard;
 
 use self::cleanup::{CleanupGuard, CleanupLog, Resource};
 use self::member::NodeSettings;
