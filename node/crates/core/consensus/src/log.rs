@@ -66,7 +66,7 @@ impl LogStore {
         let metadata = |name| read_metadata(&snapshot, name);
         let log_id = |name| read_log_id(&snapshot, name);
         let purged = log_id(PURGED)?;
-        let last = log_id(LAST)?.max(purged);
+        let last = last_after_purge(log_id(LAST)?, purged);
         let vote = metadata(VOTE)?.map(|raw| wire::decode_vote(&raw)).transpose().map_err(LogError::unreadable)?;
         let bytes = metadata(BYTES)?.and_then(|raw| raw.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes);
         let state = SharedState {
@@ -177,6 +177,13 @@ impl LogStore {
         self.enqueue(make(done)).await?;
         result.await.map_err(|_| storage_error("the log writer has stopped"))?
     }
+}
+
+/// Where a log ends after a purge. Log ids compare by term first, so an uncommitted tail of a higher term is greater than
+/// a snapshot's id even if it is shorter. openraft does not truncate such a tail before it purges.
+fn last_after_purge(last: Option<LogId>, purged: Option<LogId>) -> Option<LogId> {
+    let index = |id: Option<LogId>| id.map(|id| id.index);
+    if last > purged && index(last) > index(purged) { last } else { purged }
 }
 
 /// Reads a metadata value and verifies its checksum.
@@ -359,8 +366,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut state = self.shared.lock();
             state.purged = state.purged.max(Some(upto));
-            if state.last < Some(upto) {
-                state.last = Some(upto);
+            let last = last_after_purge(state.last, Some(upto));
+            if state.last != last {
+                state.last = last;
                 state.conflicts = ConflictIndex::unknown_through(state.last);
             }
             state.evict_through(upto.index);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv::database::{CommitMode, Database};
 use openraft::EntryPayload;
-use openraft::storage::RaftLogReader;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use super::*;
 use crate::log::layout::{self, LAST, METADATA, PURGED, put_entry, put_metadata};
@@ -200,4 +200,18 @@ fn newer_vote_format_is_not_reported_as_corrupt() {
         LogStore::open(database, without_peers(), Arc::default()).err(),
         Some(LogError::UnknownVersion { version: 2 })
     );
+}
+
+#[tokio::test]
+async fn purge_beyond_a_tail_of_a_higher_term_moves_the_end_of_the_log() {
+    let snapshot = LogId::new(LeaderId { term: 0, node_id: 1 }, 10);
+    let database = log_database(1..=3, None);
+    let mut running = LogStore::open(database.clone(), without_peers(), Arc::default()).unwrap();
+    running.purge(snapshot).await.unwrap();
+    assert_eq!(running.last(), Some(snapshot));
+
+    // The vote is written after the purge, and appends nothing.
+    running.save_vote(&crate::raft::types::Vote::new(2, 1)).await.unwrap();
+    let restarted = LogStore::open(database, without_peers(), Arc::default()).unwrap();
+    assert_eq!((restarted.last(), restarted.purged()), (Some(snapshot), Some(10)));
 }
