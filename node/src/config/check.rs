@@ -216,7 +216,15 @@ pub(super) fn directory_problem(path: &Path) -> Option<(String, &'static str)> {
         return Some((format!("{quoted} cannot be created: {parent} is not a directory"), "set another path"));
     }
     let error = probe_writable(directory).err()?;
-    Some(if error.kind() != io::ErrorKind::PermissionDenied {
+    // A node on a full disk still serves pulls, and must run to delete its garbage.
+    let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    if is_full && directory == path {
+        return None;
+    }
+    Some(if is_full {
+        let problem = format!("{quoted} cannot be created: the disk of {parent} has no blocks or inodes left");
+        (problem, "delete other files from that disk, or enlarge it")
+    } else if error.kind() != io::ErrorKind::PermissionDenied {
         let reason = describe_io_error(&error);
         (format!("{quoted} cannot be used: cannot create files in {parent}: {reason}"), "set another path")
     } else if directory == path {

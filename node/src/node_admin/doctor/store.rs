@@ -65,7 +65,11 @@ fn refusal(services: &Services) -> Option<Finding> {
     let space = services.blobs.space();
     if space.total > 0 && space.free <= space.reserve {
         let [free, reserve] = [space.free, space.reserve].map(|bytes| bytes >> 20);
-        let message = format!("the disk is full: {free} MiB are free, and storage.reserve_bytes is {reserve} MiB");
+        let message = if space.free == 0 {
+            "the disk is full: it has no blocks, or only the reserved inodes, left".to_owned()
+        } else {
+            format!("the disk is full: {free} MiB are free, and storage.reserve_bytes is {reserve} MiB")
+        };
         return Some(Check::Store.failed(message, "free disk space, or enlarge the disk"));
     }
     services.blobs.bucket_write_error().map(|cause| Check::Store.failed(cause, BUCKET_HINT))

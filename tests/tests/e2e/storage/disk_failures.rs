@@ -23,6 +23,7 @@ const RESTART_EXIT_CODE: i32 = 75;
 
 fn disk_failure_options() -> Options {
     let allowed = vec![
+        "blob_disk_out_of_inodes",
         "exiting_for_restart",
         "log_purge_failed",
         "log_write_failed",
@@ -289,6 +290,53 @@ async fn disk_below_reserve_rejects_uploads() {
     registry.pull_blob("team/app", content.digest(), content.len()).await.expect("the blob is intact");
     cluster.stop(0).await;
     drop(disk);
+    cluster.finish().await;
+}
+
+/// Creates empty files in `directory` until only `left` inodes are free.
+fn use_up_inodes(directory: &Path, left: u64) {
+    std::fs::create_dir_all(directory).expect("the directory can be made");
+    let free = rustix::fs::statvfs(directory).expect("statvfs succeeds").f_favail;
+    for number in left..free {
+        // The node may have taken the last ones meanwhile.
+        File::create(directory.join(format!("{left}-{number}"))).ok();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn blobs_leave_inodes_free_and_a_node_without_any_restarts() {
+    let Some((mut cluster, disk)) = start_on_small_disk().await else { return };
+    let registry = cluster.at(0);
+    let image = Image::new(1, &[2000]);
+    registry.push_image("team/app", "v1", &image).await.expect("the push succeeds");
+    let ballast = cluster.regions[0].data().join("ballast");
+    use_up_inodes(&ballast, 1000);
+    let other = Image::new(2, &[2000]);
+    let refusal = registry.push_image("team/app", "v2", &other).await.expect_err("the inodes are reserved");
+    assert!(matches!(&refusal, RegistryError::Unavailable(reason) if reason.contains("full")), "{refusal:?}");
+
+    cluster.stop(0).await;
+    use_up_inodes(&ballast, 0);
+    cluster.restart(0);
+    registry.pull_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT).await.expect("the node serves pulls");
+
+    std::fs::remove_dir_all(&ballast).expect("the ballast can be removed");
+    registry.push_image_with_retries("team/app", "v2", &other, WAIT_TIMEOUT).await.expect("pushes resume");
+    cluster.stop(0).await;
+    drop(disk);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "runs by area"]
+async fn node_keeps_its_memory_out_of_core_dumps() {
+    let mut cluster = Cluster::start(1, Options::default()).await;
+    let process = PathBuf::from(format!("/proc/{}", cluster.regions[0].process().id()));
+    let limits = std::fs::read_to_string(process.join("limits")).unwrap();
+    let limit = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
+    assert_eq!(Vec::from_iter(limit.split_whitespace()), ["0", "0", "bytes"]);
+    assert_eq!(std::fs::read_to_string(process.join("coredump_filter")).unwrap(), "00000000\n");
     cluster.finish().await;
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! file      the page cache, holes, unnamed files, and disk errors
 //! memory    the memory limit of the machine and its cgroups
-//! process   /proc, scheduling, and the limits of a child
+//! process   /proc, scheduling, and the limits of a process
 //! socket    TCP options and statistics
 //! ```
 //!

@@ -1,4 +1,4 @@
-//! Reads `/proc`, and sets the scheduling of a thread and the limits of a child.
+//! Reads `/proc`, and sets the scheduling of a thread and the limits of a process.
 
 use std::{fs, io};
 
@@ -40,6 +40,17 @@ pub fn use_batch_scheduling() {
             let _best_effort =
                 set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Os(<_>::default()), Normal(Batch));
         }
+    }
+}
+
+/// Keeps the memory of this process and of its children out of core dumps, because it holds keys and passwords.
+pub fn disable_core_dumps() {
+    use rustix::process::{Resource, Rlimit, setrlimit};
+    // Lowering a limit cannot fail.
+    let _infallible = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
+    if crate::uses_linux_calls() {
+        // Linux ignores the limit if it pipes dumps to a collector. This filter leaves all memory out of them.
+        let _absent_without_proc = fs::write("/proc/self/coredump_filter", "0");
     }
 }
 

@@ -521,7 +521,8 @@ impl HealthSnapshot {
             };
             list.push(code.with(format!("{effect}: the blob disk {fault}")));
         } else if self.disk_full {
-            let mut message = "uploads unavailable: blob storage is full except for its reserve".to_owned();
+            let mut message =
+                "uploads unavailable: blob storage is full except for its reserve of space or inodes".to_owned();
             if self.would_purge_help {
                 message += "; the trash takes some of the space: see `cluster-cli trash list`, and free it with \
                             `cluster-cli trash purge / --recursive`";

@@ -120,7 +120,7 @@ problem_codes! {
             "The blob disk is failing" => "Check that it is mounted and writable. The node resumes automatically.";
         StoreNotRegistered = "store_not_registered": "The blob store is not registered with the cluster yet.",
             "Starting" => "Wait. If this lasts, read the node's log.";
-        StorageFull = "storage_full": "Only the reserved space is left in blob storage.",
+        StorageFull = "storage_full": "Only the reserved space or inodes are left in blob storage.",
             "Blob storage is full" => "Grow the disk, or find images to delete with `cluster-cli usage --unused 90d`.";
         BucketUnreadable = "bucket_unreadable": "Reads from the bucket fail.",
             "The bucket is failing" => "Check the bucket and its credentials with `cluster-cli doctor`.";

@@ -21,6 +21,7 @@ const FORMATTING: &str = "FORMATTING";
 pub(crate) const RETIRED_STORE_FILE: &str = "STORE.moved";
 /// The free space below which prefix directories are not precreated. They take 16 MiB.
 const PRECREATE_FREE_BYTES_MIN: u64 = 1 << 30;
+const PRECREATE_SPARE_INODES_MIN: u64 = 1 << 15;
 
 /// Why a root could not be formatted.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +85,10 @@ pub fn format(root: &Path, cluster: ClusterId, replace: bool) -> Result<StoreId,
 /// Stops after `time_limit`, and does nothing on a nearly full disk. A missing directory is created with its first
 /// blob, so a failure is only logged.
 pub fn make_prefixes(root: &Path, time_limit: Duration) {
-    let has_space = |disk: rustix::fs::StatVfs| disk.f_bavail.saturating_mul(disk.f_frsize) >= PRECREATE_FREE_BYTES_MIN;
+    let has_space = |disk: rustix::fs::StatVfs| {
+        disk.f_bavail.saturating_mul(disk.f_frsize) >= PRECREATE_FREE_BYTES_MIN
+            && super::space::spare_inodes(disk.f_files, disk.f_favail) >= PRECREATE_SPARE_INODES_MIN
+    };
     if time_limit.is_zero() || !rustix::fs::statvfs(root).is_ok_and(has_space) {
         return;
     }

@@ -26,6 +26,9 @@ const RESERVE_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;
 /// The log and the state grow into the reserve. If they fill it, deletes fail too, because they need a log entry.
 const RESERVE_BYTES_MIN: u64 = 256 * 1024 * 1024;
 const RESERVE_PERCENT: u64 = 5;
+/// The node needs inodes to start, for snapshots, and for the uploads that are in progress.
+const RESERVE_INODES_MIN: u64 = 1024;
+const RESERVE_INODES_MAX: u64 = 16_384;
 const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
 const REPORT_TTL: Duration = Duration::from_secs(10);
 
@@ -38,6 +41,15 @@ impl Reserve {
             Reserve::Bytes(bytes) => bytes,
         }
     }
+}
+
+/// The inodes that blobs may still use. A file system that creates inodes on demand reports a total of 0.
+pub(super) fn spare_inodes(total: u64, free: u64) -> u64 {
+    if total == 0 {
+        return u64::MAX;
+    }
+    let reserve = (total / 100 * RESERVE_PERCENT).clamp(RESERVE_INODES_MIN, RESERVE_INODES_MAX).min(total / 2);
+    free.saturating_sub(reserve)
 }
 
 /// Data that can be deleted when the disk is full.
@@ -56,7 +68,9 @@ struct State {
     /// When `total` and `free` were last measured.
     measured_at: Option<Instant>,
     total: u64,
+    /// 0 while only the reserved inodes are left, because no blob can use the free blocks then.
     free: u64,
+    is_out_of_inodes: bool,
 }
 
 /// Cached sizes of reclaimable data, for status output.
@@ -86,7 +100,7 @@ pub(crate) struct DiskMonitor {
 impl DiskMonitor {
     /// Takes a first measurement. Blocks.
     pub(crate) fn new(root: PathBuf, reserve: Reserve) -> Self {
-        let state = Mutex::new(State { reserve, measured_at: None, total: 0, free: 0 });
+        let state = Mutex::new(State { reserve, measured_at: None, total: 0, free: 0, is_out_of_inodes: false });
         let disk = DiskMonitor {
             root,
             state,
@@ -120,7 +134,16 @@ impl DiskMonitor {
         state.measured_at = Some(runtime::clock::now());
         let stat = result.inspect_err(|_| state.free = 0)?;
         state.total = stat.f_blocks.saturating_mul(stat.f_frsize);
-        state.free = stat.f_bavail.saturating_mul(stat.f_frsize);
+        let is_out_of_inodes = spare_inodes(stat.f_files, stat.f_favail) == 0;
+        if is_out_of_inodes && !state.is_out_of_inodes {
+            tracing::warn!(
+                code = "blob_disk_out_of_inodes",
+                free = stat.f_favail,
+                "only the reserved inodes are left on the blob disk; refusing new blobs"
+            );
+        }
+        state.is_out_of_inodes = is_out_of_inodes;
+        state.free = if is_out_of_inodes { 0 } else { stat.f_bavail.saturating_mul(stat.f_frsize) };
         Ok(state.space())
     }
 
@@ -338,6 +361,16 @@ mod tests {
         assert!(disk.space().1.is_none(), "a measurement is still running");
         drop(permit);
         assert!(disk.space().1.is_some());
+    }
+
+    #[test]
+    fn inodes_have_a_reserve_unless_they_are_created_on_demand() {
+        assert_eq!(spare_inodes(100_000, 5_001), 1);
+        assert_eq!(spare_inodes(100_000, 5_000), 0);
+        assert_eq!(spare_inodes(1 << 30, RESERVE_INODES_MAX + 1), 1);
+        assert_eq!(spare_inodes(4_000, RESERVE_INODES_MIN), 0);
+        assert_eq!(spare_inodes(600, 301), 1);
+        assert_eq!(spare_inodes(0, 0), u64::MAX);
     }
 
     #[test]
