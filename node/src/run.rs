@@ -33,8 +33,6 @@ use crate::{commands, fd_limit, file_modes, health, seal, systemd, unattended};
 const METRICS_CONNECTIONS_MAX: usize = 64;
 /// Exit code that asks the supervisor to restart the node (`EX_TEMPFAIL` in sysexits).
 const EXIT_RESTART: u8 = 75;
-/// Short, because one voter waits this long when a whole cluster is stopped node by node.
-const OTHER_VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// A transfer pings its target, and may have to wait until a read lease expires.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long shutdown waits for background tasks.
@@ -44,6 +42,7 @@ const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Runs the command selected by `arguments`.
 pub fn main(arguments: Arguments) -> ExitCode {
+    platform::process::disable_core_dumps();
     #[cfg(feature = "planted")]
     if let Err(code) = crate::injected_bug::activate_from_env() {
         return code;
@@ -384,8 +383,9 @@ pub async fn drain(server: &Server, groups: &TaskGroups) {
     let lame_duck = server.config().shutdown.lame_duck.0;
     let mut handover_left = server.config().shutdown.handover_max.0;
     let voters = async {
+        let is_restart = unattended::is_pod_restarting(&server.config()).await;
         // Blobs replicate meanwhile, so the two waits share one budget.
-        handover_left = handover_left.saturating_sub(server.wait_for_other_voters(OTHER_VOTERS_TIMEOUT).await);
+        handover_left = handover_left.saturating_sub(server.wait_for_other_voters(is_restart).await);
     };
     groups.unless_failed(voters).await;
     server.phase.drain();

@@ -24,6 +24,7 @@ use itertools::Itertools as _;
 use runtime::Backoff;
 use state::command::NewNode;
 
+pub(crate) use self::kubernetes::is_pod_restarting;
 use self::secret::Secret;
 pub(crate) use self::secret::answer_application;
 use crate::config::describe_io_error;

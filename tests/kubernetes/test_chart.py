@@ -160,6 +160,19 @@ class Templates(unittest.TestCase):
         for service in objects({"scanner": SCANNER}, "Service"):
             self.assertFalse(service["spec"]["selector"].items() <= pod["metadata"]["labels"].items())
 
+    def test_only_the_named_sources_reach_the_metrics_port(self) -> None:
+        def sources(policy: Object | None) -> list[object]:
+            [rendered] = objects({"networkPolicy": policy}, "NetworkPolicy")
+            rules = rendered["spec"]["ingress"]
+            return [rule.get("from") for rule in rules if any(port["port"] == 5100 for port in rule["ports"])]
+
+        monitoring = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
+        prometheus = {"podSelector": {"matchLabels": {"app": "prometheus"}}}
+        self.assertEqual(sources({}), [[monitoring]])
+        self.assertEqual(sources(None), [[monitoring]])
+        self.assertEqual(sources({"metricsFrom": [prometheus]}), [[prometheus]])
+        self.assertEqual(sources({"metricsFrom": []}), [])
+
     def test_services_add_no_variables(self) -> None:
         self.assertIs(pod_spec({})["enableServiceLinks"], False)
 
@@ -340,6 +353,15 @@ class ApiServer(NamespaceTest):
             for values in VALUE_SETS:
                 if "existingClaim" not in values.get("persistence", {}) and "scaleDownGuard" not in values:
                     self.assertIn("STATUS: deployed", self.deploy(release, values, "--reset-values", helm=helm))
+
+    def test_options_of_the_manual_change_the_replicas_after_kubectl_scale(self) -> None:
+        manual = Path("docs/operating/kubernetes.md").read_text()
+        [options] = re.findall(r'upgrade\(\) \{ helm .* config/helm/longshore (.*) "\$@"', manual)
+        self.deploy("paris", SHARED)
+        for values, replicas in (({"replicas": 3}, 3), ({"maintenance": {"enabled": True}}, 0)):
+            self.kubectl("scale", "statefulset/longshore-paris", "--replicas=1")
+            self.deploy("paris", values, *options.split())
+            self.assertEqual(self.get("statefulset/longshore-paris")["spec"]["replicas"], replicas)
 
     def test_new_volume_size_prints_the_command_that_applies_it(self) -> None:
         self.deploy("paris", {})

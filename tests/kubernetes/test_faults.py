@@ -2,7 +2,7 @@
 
 from client import pull, push
 from control_plane import HELMS
-from local_cluster import run
+from local_cluster import run, until
 from release import LOGIN, ONE_POD, SECOND_REGION, THREE_PODS, ReleaseTest
 
 
@@ -19,6 +19,24 @@ class Faults(ReleaseTest):
             self.iptables("paris-0", "--flush")
             self.wait_until_ready("paris-0")
         self.assertEqual(pull(self.address("paris-0"), LOGIN), manifest)
+
+    def test_voters_whose_pods_are_deleted_together_restart_in_turn(self) -> None:
+        self.deploy("paris", THREE_PODS, "--wait")
+        self.wait_until_healthy()
+        old = {pod["metadata"]["uid"] for pod in self.get("pods")["items"]}
+        # A rollout does this to the pods of a cordoned region.
+        self.kubectl("delete", "pods", "--all", "--wait=false")
+        running: list[int] = []
+
+        def are_replaced() -> bool:
+            pods = self.get("pods")["items"]
+            states = [status["state"] for pod in pods for status in pod["status"].get("containerStatuses", [])]
+            running.append(sum("running" in state for state in states))
+            return old.isdisjoint(pod["metadata"]["uid"] for pod in pods)
+
+        until("every pod is new", are_replaced)
+        self.assertEqual(min(running), 2)
+        self.wait_until_healthy()
 
     def test_pod_with_a_lost_volume_replaces_itself(self) -> None:
         self.deploy("paris", THREE_PODS, "--wait")

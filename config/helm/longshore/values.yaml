@@ -216,6 +216,15 @@ serviceMonitor:
   interval: 15s
   labels: {}
 
+# Keeps other pods from reading the metrics. Both lists have the format of `from` in a NetworkPolicy.
+networkPolicy:
+  enabled: true
+  # Who may reach the metrics port. Empty: no pod.
+  metricsFrom:
+    - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+  # Who may reach the registry, peer and DNS ports. Empty: everyone.
+  from: []
+
 podDisruptionBudget:
   enabled: true
   # "region" covers this release's pods. "namespace" covers every Longshore pod in the namespace, so that drains take one

@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
+use admin::readiness::HealthSnapshot;
 use boxed::boxed;
 
 use super::Server;
 use crate::handover;
+
+/// Short, because one voter waits this long when a whole cluster is stopped node by node.
+const OTHER_VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for two other voters to restart and catch up. It leaves 40 s of the 100 s that supervisors allow.
+const RESTART_TURN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Server {
     /// Waits up to `limit` for other members to fetch the blobs that only this one holds. Returns the unused time.
@@ -20,12 +26,17 @@ impl Server {
         limit.saturating_sub(started.elapsed())
     }
 
-    /// Waits up to `limit` until writes can continue without this node's vote. Returns the time that it took.
+    /// Waits until writes can continue without this node's vote. Returns the time that it took.
+    ///
+    /// Kubernetes deletes all unready pods of a rollout together, and cordoned pods are unready although they vote.
     #[boxed]
-    pub async fn wait_for_other_voters(&self, limit: Duration) -> Duration {
+    pub async fn wait_for_other_voters(&self, is_restart: bool) -> Duration {
         let started = runtime::clock::now();
-        if let Some(services) = self.phase.get().services()
-            && !services.metadata.wait_for_other_voters(limit).await
+        let phase = self.phase.get();
+        let takes_turns = is_restart || HealthSnapshot::gather(&phase).cordoned;
+        let limit = if takes_turns { RESTART_TURN_TIMEOUT } else { OTHER_VOTERS_TIMEOUT };
+        if let Some(services) = phase.services()
+            && !services.metadata.wait_for_other_voters(limit, is_restart).await
         {
             tracing::warn!(
                 code = "shutdown_stops_writes",

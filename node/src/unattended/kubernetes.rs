@@ -23,6 +23,8 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a record that was emptied or created again is refilled.
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 const SCALE_INTERVAL: Duration = Duration::from_secs(5);
+/// Short, because a node that is stopping waits for it.
+const SHUTDOWN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -150,6 +152,14 @@ pub(super) async fn maintain_record(config: &Config, services: &Services) {
     }
 }
 
+/// True if the StatefulSet has several pods, and will replace those that are stopping.
+/// In maintenance it has no replicas, and after an uninstall it is gone.
+pub(crate) async fn is_pod_restarting(config: &Config) -> bool {
+    let Some(url) = &config.bootstrap.scale_url else { return false };
+    let scale = tokio::time::timeout(SHUTDOWN_REQUEST_TIMEOUT, request(config, &url.0, None)).await;
+    matches!(scale, Ok(Ok(scale)) if scale["spec"]["replicas"].as_u64().is_some_and(|replicas| replicas > 1))
+}
+
 /// Reports when the region has fewer pods than members. Unlike a failure, that does not end by itself.
 pub(super) async fn watch_scale(config: &Config, services: &Services) {
     let Some(url) = &config.bootstrap.scale_url else { return };
@@ -168,8 +178,8 @@ pub(super) async fn watch_scale(config: &Config, services: &Services) {
         // No replicas at all is a planned stop.
         let problem = (1..members).contains(&replicas).then(|| {
             format!(
-                "replicas is {replicas}, but the region has {members} members; set it back to {members}, and run \
-                 `cluster-cli leave {} --member NAME` for each pod before you remove it",
+                "replicas is {replicas}, but the region has {members} members; set it back to {members} with \
+                 `kubectl scale`, and run `cluster-cli leave {} --member NAME` for each pod before you remove it",
                 services.metadata.own_member().region_name
             )
         });

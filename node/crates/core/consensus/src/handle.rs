@@ -327,10 +327,11 @@ impl Handle {
     /// Call this first in a graceful stop. Waits up to `limit` until the other voters form a majority without this
     /// node, and returns false if they did not. From then on, they neither count on it nor make it their leader.
     ///
-    /// Does not wait on a learner, if no region has siblings, or if waiting cannot keep writes going.
+    /// Does not wait on a learner, if no region has siblings, or if waiting cannot keep writes going. With
+    /// `is_restart`, it also waits if all voters are stopping, so that they take turns.
     #[boxed]
-    pub async fn wait_for_other_voters(&self, limit: Duration) -> bool {
-        self.raft_node().stop_check.wait(limit).await
+    pub async fn wait_for_other_voters(&self, limit: Duration, is_restart: bool) -> bool {
+        self.raft_node().stop_check.wait(limit, is_restart).await
     }
 
     /// Declines read leases until the next start, so that writes do not wait for a stopped node. Waits until a

@@ -32,6 +32,8 @@ struct Poll {
     voter_sets: Vec<BTreeSet<NodeId>>,
     committed: u64,
     replies: BTreeMap<NodeId, VoterStatus>,
+    /// The voters that stop will be started again right away.
+    is_restart: bool,
 }
 
 impl Poll {
@@ -50,11 +52,11 @@ impl Poll {
     }
 
     /// True if waiting cannot keep writes going: there are too few voters, the quorum is lost even with this node, or
-    /// the whole cluster is being stopped.
+    /// the whole cluster is being stopped. Voters that are all being restarted take turns instead.
     fn is_futile(&self) -> bool {
         !self.is_majority(|node| node != self.me)
             || !self.is_majority(|node| node == self.me || self.replies.contains_key(&node))
-            || self.replies.values().all(|status| status.wants_to_stop)
+            || !self.is_restart && self.replies.values().all(|status| status.wants_to_stop)
     }
 }
 
@@ -88,14 +90,14 @@ impl StopCheck {
     }
 
     /// See [`crate::Handle::wait_for_other_voters`].
-    pub(crate) async fn wait(&self, limit: Duration) -> bool {
+    pub(crate) async fn wait(&self, limit: Duration, is_restart: bool) -> bool {
         if self.context.has_stopped() || !self.topology.get().is_ok_and(|topology| topology.has_siblings) {
             return true;
         }
         self.wants_to_stop.store(true, Ordering::SeqCst);
         let waiting = async {
             let mut has_logged = false;
-            while !self.try_stop().await {
+            while !self.try_stop(is_restart).await {
                 if !std::mem::replace(&mut has_logged, true) {
                     tracing::info!("delaying shutdown until the other voters form a majority");
                 }
@@ -108,7 +110,7 @@ impl StopCheck {
     }
 
     /// Announces the stop, and withdraws it if this node's vote is needed.
-    async fn try_stop(&self) -> bool {
+    async fn try_stop(&self, is_restart: bool) -> bool {
         self.is_stopping.store(true, Ordering::SeqCst);
         let me = self.context.identity.node;
         let voter_sets = self.context.membership().voter_sets();
@@ -116,7 +118,8 @@ impl StopCheck {
         if !others.remove(&me) || self.context.removal().is_some() {
             return true;
         }
-        let mut poll = Poll { me, voter_sets, committed: self.quorum.status().committed.0, replies: BTreeMap::new() };
+        let committed = self.quorum.status().committed.0;
+        let mut poll = Poll { me, voter_sets, committed, replies: BTreeMap::new(), is_restart };
         let mut pings: FuturesUnordered<_> = others.into_iter().map(|node| self.ping(node)).collect();
         while let Some(reply) = pings.next().await {
             poll.replies.extend(reply);
@@ -146,11 +149,16 @@ mod tests {
 
     /// Whether node 1 of `voters` stops, given the replies of the next nodes.
     fn stops(voters: u64, replies: &[VoterStatus]) -> bool {
+        decide(voters, replies, false)
+    }
+
+    fn decide(voters: u64, replies: &[VoterStatus], is_restart: bool) -> bool {
         let poll = Poll {
             me: NodeId(1),
             voter_sets: vec![(1..=voters).map(NodeId).collect()],
             committed: 1_000,
             replies: (2..).map(NodeId).zip(replies.iter().copied()).collect(),
+            is_restart,
         };
         poll.is_dispensable() || poll.is_futile()
     }
@@ -162,6 +170,14 @@ mod tests {
         for third in [STOPPING, VoterStatus { log_index: None, ..UP }, VoterStatus { log_index: Some(10), ..UP }] {
             assert!(!stops(3, &[UP, third]), "{third:?}");
         }
+    }
+
+    #[test]
+    fn voters_that_all_restart_take_turns() {
+        assert!(decide(3, &[WAITING, WAITING], true), "the first to announce its stop goes");
+        assert!(!decide(3, &[WAITING, STOPPING], true) && !decide(3, &[WAITING], true));
+        assert!(decide(3, &[WAITING, UP], true), "the first one is back");
+        assert!(decide(3, &[], true), "the quorum is already lost");
     }
 
     #[test]

@@ -113,9 +113,10 @@ async fn stopping_voter_waits_until_the_others_form_a_majority() {
     await_voters(&nodes[1], 3).await;
     nodes[2].stop().await;
     // On a slow machine the remaining voter can miss a ping, and the node then sees no quorum to protect.
-    until("the node waits", async || !nodes[1].handle().wait_for_other_voters(Duration::from_millis(200)).await).await;
+    let limit = Duration::from_millis(200);
+    until("the node waits", async || !nodes[1].handle().wait_for_other_voters(limit, false).await).await;
     nodes[2].start().await;
-    assert!(nodes[1].handle().wait_for_other_voters(TIMEOUT).await);
+    assert!(nodes[1].handle().wait_for_other_voters(TIMEOUT, false).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,7 +124,7 @@ async fn voter_without_any_siblings_stops_at_once() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 3).await;
     nodes[2].stop().await;
-    assert!(nodes[1].handle().wait_for_other_voters(Duration::ZERO).await);
+    assert!(nodes[1].handle().wait_for_other_voters(Duration::ZERO, false).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
