@@ -38,7 +38,7 @@ const OPENAPI_MESSAGES: [&str; 13] = [
     "RollbackTagResponse",
 ];
 /// Response messages that appear in the OpenAPI document, with their names there. Their schemas allow unknown fields.
-const OPENAPI_NAMES: [(&str, &str); 8] = [
+const OPENAPI_NAMES: [(&str, &str); 9] = [
     ("AvailabilityStatus", "Availability"),
     ("Namespace", "Namespace"),
     ("NamespaceSummary", "NamespaceSummary"),
