@@ -107,9 +107,11 @@ impl<'a> Outlook<'a> {
         let order = self.members_of(order);
         let mut obstacles = self.obstacles(0);
         let mut rule = self.rule(requirement, &obstacles);
+        let needs_rebuilding_member = obstacles.0.values().any(|obstacle| *obstacle == Obstacle::Rebuilding)
+            && !rule.is_met(rule.members().filter(|member| !obstacles.is_unable(*member)));
         let mut shortfall = Shortfall {
             need: rule.need(),
-            awaits_backfill: !rule.is_met(rule.members()),
+            awaits_backfill: needs_rebuilding_member || !rule.is_met(rule.members()),
             is_unsatisfiable: !rule.is_attainable(),
             ..Shortfall::default()
         };

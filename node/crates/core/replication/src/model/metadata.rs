@@ -171,7 +171,7 @@ pub(crate) struct Shortfall {
     pub(crate) digests: Vec<Digest>,
     /// The replicas that each blob needs.
     pub(crate) need: u32,
-    /// The requirement can be met only after a member has finished its backfill.
+    /// The requirement cannot be met without a member that is backfilling.
     pub(crate) awaits_backfill: bool,
     /// There are too few regions, even counting those that are still joining.
     pub(crate) is_unsatisfiable: bool,

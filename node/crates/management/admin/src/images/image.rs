@@ -178,7 +178,12 @@ fn count_replicas(
     let now_ms = view.cluster_time_ms()?;
     let (_, placement) = view.placement(name)?;
     let (_, policy) = view.policy(name)?;
-    let requirement = view.failure_domains()?.for_blobs(policy.durability, &placement, None);
+    let domains = view.failure_domains()?;
+    let requirement = if view.allows_stand_ins(name.as_str())? {
+        domains.with_stand_ins(policy.durability, &placement, None, &|_| false)
+    } else {
+        domains.for_blobs(policy.durability, &placement, None)
+    };
     // Clients compare this with a number of regions.
     response.copies_needed = if requirement.is_within_region() { 1 } else { requirement.need() };
     let resident = view.resident_regions(name.as_str())?;
