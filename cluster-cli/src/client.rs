@@ -183,7 +183,10 @@ impl Endpoints {
                 Err(reason) => connect::unavailable_status(&reason),
                 Ok((client, authenticated)) => {
                     let is_dry_run = options.is_write && dry_run::is_requested();
-                    let checked = older_node::refuse(&client, endpoint, options.is_write);
+                    let checked = async {
+                        older_node::refuse(&client, endpoint, options.is_write).await?;
+                        if options.is_write { older_node::refuse_reset(&client, attempt).await } else { Ok(()) }
+                    };
                     let client = client.clone().with_dry_run(is_dry_run).with_accepted_risks(accepted.clone());
                     let call = checked.and_then(|()| attempt(client.clone()));
                     match tls::resolver::timeout(deadline, call).await {

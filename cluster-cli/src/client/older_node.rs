@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use proto::admin::{ListReportersRequest, NodeStatusRequest};
+use proto::admin::{ListReportersRequest, NodeStatusRequest, RunChangeRequest};
 use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
-use super::{Client, is_url, with_hint};
+use super::{Attempt, Client, is_url, omitted, with_hint};
 
 const MESSAGE: &str = "this node runs a release before 853f3a62, which this cluster-cli does not support";
 const HINT: &str = "upgrade every node to 853f3a62 first, or stop all nodes and start them with this release; see \
@@ -39,6 +39,43 @@ pub(super) async fn refuse(client: &Client, endpoint: &str, is_write: bool) -> R
         Err(status) => return Err(status),
     }
     Ok(())
+}
+
+/// Fails at a node of 853f3a62, which resets the settings that a command omits.
+pub(crate) async fn require_kept_settings(client: &Client) -> Result<(), Status> {
+    // The same release introduced this method. An empty request changes nothing.
+    let probe = client.clone().with_dry_run(false).with_accepted_risks(None);
+    match probe.run_change(RunChangeRequest::default()).await {
+        Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => {
+            let message = "this node runs an earlier release, which would reset the settings that the command omits";
+            Err(with_hint(Code::Unavailable, message, "use an upgraded node, or repeat this after the upgrade"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Lets such a node make a change only if its dry run resets no omitted setting.
+pub(super) async fn refuse_reset<'a>(client: &Client, attempt: &dyn Fn(Client) -> Attempt<'a>) -> Result<(), Status> {
+    let omitted = omitted::settings();
+    if omitted.is_empty() {
+        return Ok(());
+    }
+    let Err(refusal) = require_kept_settings(client).await else { return Ok(()) };
+    let trial = client.clone().with_dry_run(true);
+    // The change itself reports an invalid request.
+    drop(attempt(trial.clone()).await);
+    let resets = trial.change().is_some_and(|plan| plan.replaced.iter().any(|line| is_about(line, &omitted)));
+    if resets { Err(refusal) } else { Ok(()) }
+}
+
+/// `line` has the form `SETTING: OLD -> NEW`.
+fn is_about(line: &str, options: &[String]) -> bool {
+    let option = match line.split(':').next().unwrap_or_default() {
+        "headers" => "header",
+        "ca_file" => "ca-file",
+        setting => setting,
+    };
+    policy::omitted::contains(options, option)
 }
 
 async fn has_format_level(client: &Client) -> Result<bool, Status> {
@@ -97,6 +134,17 @@ mod tests {
     async fn registry_must_know_the_newest_method() {
         assert!(is_refusal(&check("https://method.test", Err(Code::NotFound)).await.unwrap_err()));
         check("https://method.test", Ok(Vec::new())).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_a_node_that_knows_guarded_changes_keeps_settings() {
+        for (code, keeps) in [(Code::Unimplemented, false), (Code::NotFound, false), (Code::InvalidArgument, true)] {
+            let client = Client::through(Arc::new(FakeNode(Err(code))));
+            assert_eq!(require_kept_settings(&client).await.is_ok(), keeps, "{code:?}");
+        }
+        let omitted = ["include".to_owned(), "header".to_owned()];
+        let lines = ["include: app -> not set", "headers: set -> not set", "size: 1GB -> 2GB"];
+        assert_eq!(lines.map(|line| is_about(line, &omitted)), [true, true, false]);
     }
 
     #[tokio::test]

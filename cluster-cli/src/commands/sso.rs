@@ -10,7 +10,7 @@ use proto::admin::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::client::omitted;
+use crate::client::{older_node, omitted};
 use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{errln, outln, table, units};
 use crate::value_parsers::{claim, duration_ms};
@@ -147,7 +147,13 @@ pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
         _ => None,
     };
     let before = read_settings(&endpoints, replaced.as_deref()).await?;
-    let response = endpoints.call(WRITE, &ChangeSsoRequest { change: Some(change) }, Client::change_sso).await?;
+    let send = async |client: &Client, request| {
+        if replaced.is_some() {
+            older_node::require_kept_settings(client).await?;
+        }
+        client.change_sso(request).await
+    };
+    let response = endpoints.call(WRITE, &ChangeSsoRequest { change: Some(change) }, send).await?;
     // The change has been made, so a failed read only costs this report.
     let after = read_settings(&endpoints, replaced.as_deref()).await.unwrap_or_default();
     for (key, new) in &after {

@@ -5,9 +5,10 @@ use domain::text::escape;
 use domain::units::parse_duration_ms;
 use domain::{RegionName, RepositoryName};
 use health::remotes::{hit_ratio, upstream_settings, upstream_summary, url};
+use policy::RiskKind;
 use proto::admin::{
-    AddUpstreamRequest, PreviewChangeRequest, RemoveUpstreamRequest, ShowUpstreamsRequest, UpstreamSettings,
-    UpstreamStatus, WarmUpstreamRequest,
+    AddUpstreamRequest, PreviewChangeRequest, RemoteConnection, RemoveUpstreamRequest, ShowUpstreamsRequest,
+    UpstreamSettings, UpstreamStatus, WarmUpstreamRequest,
 };
 
 use super::image::{Image, image};
@@ -174,6 +175,14 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
     };
     let connection = options.connection.resolve(options.url)?;
     let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace, keep: omitted::settings() };
+    if review.dry_run {
+        // The preview below covers only the cached images. The registry is not contacted.
+        let connection = request.connection.clone().map(|given| RemoteConnection { skip_check: true, ..given });
+        let unchecked = AddUpstreamRequest { connection, ..request.clone() };
+        let risks = common.endpoints.risks(&unchecked, Client::add_upstream).await?;
+        let exposures = [RiskKind::WidensUpstream, RiskKind::OpensAccess];
+        warn(risks.iter().filter(|risk| exposures.contains(&risk.kind())).map(|risk| &risk.text));
+    }
     let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
     if !review.approve(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await? {
         return Ok(());

@@ -4,10 +4,11 @@ use boxed::boxed;
 use domain::units::{exact_duration, exact_size};
 use health::images::image_name;
 use state::Resource;
+use state::access::{covers, is_anonymous_grantee};
 use state::rows::RemoteKind::Upstream;
 
 use super::changes::{check_address, explain, put, report, unknown, url, with_preview};
-use crate::runner::non_empty;
+use crate::runner::{RiskKind, non_empty};
 use crate::types::{
     AddUpstreamRequest, PreviewChangeRequest, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus,
     WarmUpstreamRequest, WarmUpstreamResponse,
@@ -36,6 +37,31 @@ pub(crate) fn stored(context: &Context, name: &str) -> Result<Option<UpstreamSta
     Ok(context.services().cache.statuses(context.view(), Some(name))?.pop())
 }
 
+/// Declares what the upstream starts to serve, and whether anonymous clients get private images.
+fn with_exposure(plan: Plan, context: &Context, request: &AddUpstreamRequest) -> Result<Plan, Error> {
+    let name = &request.name;
+    let (before, after) = cache::Handle::planned_reach(context.view(), request)?;
+    let gains = before.as_ref().map(|before| after.gains_over(before)).unwrap_or_default();
+    let widening = gains.iter().map(|gain| format!("upstream `{name}` will also serve {gain}"));
+    let plan = plan.risk(RiskKind::WidensUpstream, widening);
+    if !after.has_new_login(before.as_ref()) {
+        return Ok(plan);
+    }
+    let prefix = match before.as_ref().unwrap_or(&after).settings.prefix.trim_matches('/') {
+        "" => name.replace(':', "-"),
+        prefix => prefix.to_owned(),
+    };
+    let mut grants = context.access().grants();
+    grants.retain(|(on, to, grant)| {
+        is_anonymous_grantee(to) && grant.actions.pull && (covers(on, &prefix) || covers(&prefix, on))
+    });
+    let exposure = grants.first().map(|(on, to, _)| {
+        let scope = policy::describe_prefix(on);
+        format!("upstream `{name}` has a login, but {to} may pull from {scope} without one")
+    });
+    Ok(plan.risk(RiskKind::OpensAccess, exposure))
+}
+
 #[boxed]
 impl Mutation for AddUpstreamRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
@@ -53,6 +79,7 @@ impl Mutation for AddUpstreamRequest {
         let command = CliCommand::new("upstream create").arg(&self.name).options("--url", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         let plan = put(context, (Upstream, &self.name), command, &self.connection, &settings, before);
+        let plan = with_exposure(plan, context, self)?;
         let change = PreviewChangeRequest { add_upstream: Some(self.clone()), ..Default::default() };
         Ok(with_preview(plan, context, change).await)
     }
