@@ -15,7 +15,7 @@ use crate::model::{Origin, ReadConsistency};
 const READ_WAIT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The read index is available but cannot be applied. Only the first pull should wait for it.
+/// The read index cannot be applied. Only the first pull waits, until the disk counts as stalled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_region_delays_only_first_pull() {
     let dir = tempfile::tempdir().expect("folder");
@@ -43,6 +43,7 @@ async fn lagging_region_delays_only_first_pull() {
     let first =
         timeout(TIMEOUT, reader.view(ReadConsistency::Pull, None)).await.expect("the wait is bounded").expect("reads");
     assert_eq!(first.freshness(), Freshness::Stale);
+    assert!(raft_node.disks.write_blocking_fault().is_some(), "the pull must wait while the node may still catch up");
     // A successful round must not end the fallback while the index is unapplied.
     let successful_round = async {
         loop {
