@@ -47,7 +47,7 @@ async fn second_run_and_export_change_nothing_in_another_region() {
     let (local, _) = EXAMPLE.split_once("[[upstream]]").expect("an upstream");
     assert!(!local.contains("[[mirror]]"));
     let example = local.replace("https://deploy.example.com", &receiver.url);
-    assert_eq!(report(&paris, &example, "", 0).await["changes"].as_array().map(Vec::len), Some(11));
+    assert_eq!(report(&paris, &example, "--yes", 0).await["changes"].as_array().map(Vec::len), Some(11));
     let virginia = Operator(cluster.regions[1].endpoint());
     for file in [example, virginia.run("apply --export").await, virginia.run("apply --export --json").await] {
         let second = report(&virginia, &file, "--prune", 0).await;

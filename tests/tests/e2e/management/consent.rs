@@ -20,9 +20,11 @@ async fn push(fixture: &Fixture, repository: &str, tag: &str, number: u64) -> St
     manifest.digest.to_string()
 }
 
-/// Every change leaves an audit record.
-async fn audit(fixture: &Fixture) -> Value {
-    fixture.operator.get("/audit?limit=1000").await["items"].take()
+/// Every change leaves an audit record. The cluster's own work adds some at any time.
+async fn audit(fixture: &Fixture) -> Vec<Value> {
+    let mut records = fixture.operator.get("/audit?limit=1000").await["items"].as_array().expect("records").clone();
+    records.retain(|record| record["actor"] != "retention" && record["actor"] != "system");
+    records
 }
 
 /// The command must be refused without `--yes`, and then succeed with it.

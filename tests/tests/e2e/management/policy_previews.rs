@@ -74,7 +74,7 @@ fn cases() -> [Case; 4] {
 async fn start() -> Fixture {
     let fixture = Fixture::start(1).await;
     for options in SETUP {
-        fixture.cli.run(&format!("policy set {options} --yes")).await;
+        fixture.cli.run(&format!("policy set {options}")).await;
     }
     for (number, tag) in [(1, "old"), (2, "v1"), (3, "new")] {
         assert!(push(&fixture, "team/releases", tag, number).await);
