@@ -372,3 +372,34 @@ async fn serve_admin_socket<K>(acceptor: Acceptor<K>, path: PathBuf, sender: mps
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use test_support::skip::{Requirement, skip, skip_if_portable};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_local_user_is_not_an_owner() {
+        if skip_if_portable("only Linux tells the user of a connection") {
+            return;
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let is_owner = async |user: Uid| {
+            // A socket belongs to the file system user of its thread.
+            let connecting = std::thread::spawn(move || {
+                nix::unistd::setfsuid(user);
+                std::net::TcpStream::connect(address)
+            });
+            let _client = connecting.join().unwrap().unwrap();
+            is_local_owner(&listener.accept().await.unwrap().0).unwrap()
+        };
+        assert!(is_owner(Uid::effective()).await);
+        if Uid::effective().is_root() {
+            assert!(!is_owner(Uid::from_raw(1337)).await);
+        } else {
+            skip(Requirement::Namespaces, "only root can act as another user");
+        }
+    }
+}
