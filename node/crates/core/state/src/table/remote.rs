@@ -78,6 +78,8 @@ pub(crate) enum Tombstone<'a> {
     Tag(&'a Tag),
     /// Keeps a deleted repository's row of [`Section::Repositories`] for a restore.
     Imported,
+    /// A child of a deleted manifest. It applies only while no other manifest references the blob.
+    Blob(&'a Digest),
 }
 
 impl Tombstone<'_> {
@@ -88,6 +90,7 @@ impl Tombstone<'_> {
             Tombstone::Manifest(digest) => key.raw(&[1]).digest(digest).build(),
             Tombstone::Tag(tag) => key.raw(&[2]).tag(tag).build(),
             Tombstone::Imported => key.raw(&[3]).build(),
+            Tombstone::Blob(digest) => key.raw(&[4]).digest(digest).build(),
         }
     }
 }

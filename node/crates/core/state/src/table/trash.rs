@@ -176,6 +176,11 @@ impl DeletedManifest {
 }
 
 impl BodyRow {
+    /// The children that may be blobs.
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = Digest> {
+        self.children.iter().filter(|(_, kind)| kind.blob).map(|(child, _)| *child)
+    }
+
     /// The children that may be manifests. A child that was missing at the push may have arrived since.
     pub(crate) fn manifests(&self) -> impl Iterator<Item = Digest> {
         self.children.iter().filter(|(_, kind)| kind.manifest || kind.missing).map(|(child, _)| *child)

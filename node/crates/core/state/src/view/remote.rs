@@ -149,7 +149,7 @@ impl View {
             return Ok(false);
         }
         for (_, job) in self.rows.active_imports()? {
-            if self.rows.contains_key(&Tombstone::Manifest(digest).key(job.created, repository))? {
+            if self.rows.contains_key(&Tombstone::Blob(digest).key(job.created, repository))? {
                 return Ok(true);
             }
         }

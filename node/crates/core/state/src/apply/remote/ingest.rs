@@ -341,8 +341,23 @@ impl<'a> ApplyContext<'a> {
         if self.meta.format_level < SAFE_DEFAULTS_LEVEL || !self.state.has_rows(Space::ActiveImports)? {
             return Ok(());
         }
-        let mut blobs = deleted.children.iter().filter(|(_, kind)| kind.blob);
-        blobs.try_for_each(|(blob, _)| self.add_tombstone(repository, Tombstone::Manifest(blob)))
+        deleted.blobs().try_for_each(|blob| self.add_tombstone(repository, Tombstone::Blob(&blob)))
+    }
+
+    pub(in crate::apply) fn remove_layer_tombstones(
+        &mut self,
+        repository: &RepositoryName,
+        restored: &BodyRow,
+    ) -> Result<(), Error> {
+        if self.meta.format_level < SAFE_DEFAULTS_LEVEL {
+            return Ok(());
+        }
+        for (_, job) in self.state.active_imports()? {
+            for blob in restored.blobs() {
+                self.state.delete(Tombstone::Blob(&blob).key(job.created, repository))?;
+            }
+        }
+        Ok(())
     }
 
     /// Records a deletion by a client or an operator. Pruning, retention and eviction leave no tombstones.

@@ -269,6 +269,11 @@ impl Fixture {
         self.run_ok(Command::SetPolicy(SetPolicy { gc_grace_ms: Some(grace_ms), ..policy("") }));
     }
 
+    /// Makes deletions permanent.
+    pub(crate) fn turn_trash_off(&mut self) {
+        self.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(0), ..policy("") }));
+    }
+
     /// Advances cluster time in ticks of at most 60 s.
     pub(crate) fn advance_time(&mut self, mut elapsed_ms: u64) {
         while elapsed_ms > 0 {

@@ -11,12 +11,14 @@ const GRACE_MS: u64 = 100_000;
 fn three_regions() -> Fixture {
     let mut fixture = Fixture::three_regions();
     fixture.set_grace(GRACE_MS);
+    fixture.turn_trash_off();
     fixture
 }
 
 fn one_region() -> Fixture {
     let mut fixture = Fixture::one_region();
     fixture.set_grace(GRACE_MS);
+    fixture.turn_trash_off();
     fixture
 }
 

@@ -406,6 +406,7 @@ fn referrers_are_listed_by_subject_whether_or_not_the_subject_exists() {
 #[test]
 fn deleting_manifest_removes_tags_and_references() {
     let mut fixture = Fixture::one_region();
+    fixture.turn_trash_off();
     fixture.record("r", 1, 1);
     fixture.put_ok(put("r", 100, &[1], &["a", "b"]));
     fixture.put_ok(put("r", 101, &[1], &["b", "c"]));

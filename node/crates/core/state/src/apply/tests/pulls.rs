@@ -60,6 +60,7 @@ fn repeated_report_counts_once_even_after_a_restart() {
 #[test]
 fn deleted_image_counts_only_in_its_repository() {
     let mut fixture = with_image();
+    fixture.turn_trash_off();
     fixture.run_ok(report(1, 1, pulls(2, 1)));
     fixture.run(Command::DeleteManifest { repository: repo("app"), digest: digest(101) });
     fixture.run_ok(report(1, 2, pulls(3, 1)));

@@ -81,12 +81,11 @@ impl ApplyContext<'_> {
         {
             return Ok(());
         }
-        let blobs = body.children.iter().filter(|(_, kind)| kind.blob).map(|(blob, _)| *blob);
         let row = DeletedManifest {
             deleted: self.index,
             since_ms: self.now_ms(),
             parts: body.manifests().collect(),
-            blobs: blobs.chain(documents).collect(),
+            blobs: body.blobs().chain(documents).collect(),
         };
         self.state.put(row.time_key(repository, digest), &Marker)?;
         self.state.put(deleted_key(repository, digest), &row)

@@ -292,6 +292,7 @@ impl ApplyContext<'_> {
         let trashed = self.state.row(&trash::manifest_key(repository, digest))?;
         let Some(TrashedManifest { row, body, annotations, blobs }) = trashed else { return Ok(()) };
         self.restore_description(repository, digest)?;
+        self.remove_layer_tombstones(repository, &body)?;
         let resolve = |(digest, kind)| ResolvedChild {
             digest,
             kind,

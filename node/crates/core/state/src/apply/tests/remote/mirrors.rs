@@ -44,6 +44,7 @@ fn events_that_a_mirror_follows_cannot_be_turned_off() {
 #[test]
 fn deleted_tag_keeps_its_history_while_a_mirror_exists() {
     let mut fixture = with_mirror();
+    fixture.turn_trash_off();
     fixture.set_grace(1_000);
     fixture.put_ok(put("app", 100, &[], &["v1"]));
     fixture.run_ok(Command::DeleteTag { repository: repo("app"), tag: tag("v1"), precondition: None });

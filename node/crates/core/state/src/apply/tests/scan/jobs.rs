@@ -141,6 +141,7 @@ fn image_fails_after_three_attempts_until_it_is_retried() {
 #[test]
 fn result_needs_the_grant_the_image_and_the_active_database() {
     let mut scans = Scans::new();
+    scans.0.turn_trash_off();
     scans.add_account("admin", "team", "admin");
     scans.push("team/a", 101);
     let job = catalog_job("team/a", 101);

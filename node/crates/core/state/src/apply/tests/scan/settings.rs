@@ -42,6 +42,7 @@ fn older_future_or_failed_database_never_replaces_the_active_one() {
 #[test]
 fn active_database_outlasts_its_manifest() {
     let mut scans = Scans::new();
+    scans.0.turn_trash_off();
     let layer = DATABASE_LAYERS + 1;
     scans.run(Command::DeleteManifest { repository: repo("db"), digest: digest(100 + layer) });
     assert_eq!(scans.collect([layer]), [true]);
