@@ -16,7 +16,8 @@ fn keep_last(fixture: &mut Fixture, count: u32) {
 fn import(fixture: &mut Fixture, tags: &[(&str, Option<u64>)]) {
     let Ingest::Import { job, claim, .. } = start(fixture, job("old")) else { panic!("a worker imports") };
     for (number, (name, source_ms)) in (1..).zip(tags) {
-        let worker = Ingest::Import { job: job.clone(), claim, source_ms: *source_ms, is_announced: false };
+        let worker =
+            Ingest::Import { job: job.clone(), claim, source_ms: *source_ms, is_announced: false, is_edge_site: false };
         fixture.store_as(Some(&worker), put("app", 100 + number, &[number], &[name])).unwrap();
     }
     set_phase(fixture, ImportPhase::Finished);
