@@ -17,7 +17,7 @@ use super::remote::connection::Connection;
 use super::remote::{CONNECT, Named, not_found, or_empty, render_facts, state_cell, time};
 use crate::client::{BLOB_READ, CallOptions, dry_run, omitted};
 use crate::output::units::{self, count, thousands};
-use crate::output::{Cell, table};
+use crate::output::{Cell, table, warn};
 use crate::value_parsers::{bytes, duration_ms, region_name, repository};
 use crate::{Client, CommonArgs, Failure, Progress, READ, WRITE};
 
@@ -180,8 +180,8 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
         let connection = request.connection.clone().map(|given| RemoteConnection { skip_check: true, ..given });
         let unchecked = AddUpstreamRequest { connection, ..request.clone() };
         let risks = common.endpoints.risks(&unchecked, Client::add_upstream).await?;
-        let exposures = [RiskKind::WidensUpstream, RiskKind::OpensAccess];
-        warn(risks.iter().filter(|risk| exposures.contains(&risk.kind())).map(|risk| &risk.text));
+        let exposures = [RiskKind::WidensUpstream, RiskKind::OpensAccess].map(|kind| kind.of("").kind);
+        warn(risks.iter().filter(|risk| exposures.contains(&risk.kind)).map(|risk| &risk.text));
     }
     let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
     if !review.approve(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await? {

@@ -1,8 +1,7 @@
 //! Admin operations for the cluster-managed TLS certificate.
 
 use admin::types::set_cert_request::Source;
-use admin::types::{AcmeServer, ProvidedCert, SetCertRequest, SetCertResponse, ShowCertResponse};
-use admin::types::{Keep as _, drop_if};
+use admin::types::{AcmeServer, Keep as _, ProvidedCert, SetCertRequest, SetCertResponse, ShowCertResponse, drop_if};
 use admin::{Error, Services};
 use consensus::{Origin, ReadConsistency};
 use state::rows;
@@ -52,7 +51,8 @@ pub(crate) async fn set(
             secrets = Secrets { key, ..Secrets::default() };
         }
         Some(Source::Acme(mut server)) => {
-            let AcmeClient { contact, authorities, .. } = secrets.authority.clone();
+            let contact = secrets.authority.contact.clone();
+            let authorities = secrets.authority.authorities.clone();
             let mut names = request.keep;
             drop_if(server.directory != before.directory, &mut names, &["ca-file"]);
             server.keep(&AcmeServer { contact, authorities, ..AcmeServer::default() }, &names);

@@ -174,7 +174,7 @@ async fn widening_needs_consent_and_a_rejected_login_fails_the_status() {
     let create =
         format!("upstream create hub --url {} {} {login} --include app --ttl 0", source.url(), source.allow_flags());
     fixture.cli.run("grant * pull hub --yes").await;
-    for command in [&create, "upstream create hub --replace --include *"] {
+    for command in [create.as_str(), "upstream create hub --replace --include *"] {
         let (code, errors) = fixture.cli.exit_code_and_errors(command).await;
         assert!(code == Some(2) && errors.contains("--yes"), "{command}: {errors}");
         fixture.cli.run(&format!("{command} --yes")).await;

@@ -17,6 +17,12 @@ pub struct Plan<T = ()> {
     pub(super) is_rate_limited: bool,
 }
 
+impl<T> Plan<T> {
+    pub(crate) fn pinned(self) -> Plan<T> {
+        Plan { is_pinned: true, ..self }
+    }
+}
+
 impl Plan {
     /// `subject` is a phrase such as "the user ci".
     pub(crate) fn new(action: Action, subject: impl Into<String>, command: CliCommand) -> Plan {
@@ -90,10 +96,6 @@ impl Plan {
     pub(crate) fn proposing(mut self, command: Command) -> Plan {
         self.commands.push(command);
         self
-    }
-
-    pub(crate) fn pinned(self) -> Plan {
-        Plan { is_pinned: true, ..self }
     }
 
     pub(crate) fn rate_limited(self) -> Plan {
