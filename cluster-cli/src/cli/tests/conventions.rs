@@ -237,8 +237,8 @@ fn manual_and_advice_use_the_listed_spellings() {
 #[test]
 fn every_option_of_a_changing_command_is_kept_and_can_be_cleared() {
     // What is no stored setting, has no default, or is cleared under another name.
-    let others = "acme agree-terms allow-anyone chain-file claim clear client-id dry-run endpoint from htpasswd identity \
-                  issuer json key-file name network overlap password-file password-stdin preset replace \
+    let others = "acme agree-terms allow-anyone chain-file claim clear client-id dry-run endpoint from htpasswd \
+                  identity issuer json key-file name network overlap password-file password-stdin preset replace \
                   repositories-file skip-checks team unlimited url wait yes";
     for (path, command) in commands() {
         let options = Vec::from_iter(command.get_arguments().filter_map(Arg::get_long));

@@ -188,8 +188,8 @@ pub(crate) struct ImportStart {
     /// Also create the accounts of this htpasswd file, like `user import`
     #[arg(long, value_name = "FILE")]
     pub(super) htpasswd: Option<PathBuf>,
-    /// Change an existing import, and run another pass. Omitted settings are kept. A new --from drops the connection
-    /// options, --base, --restore, --no-tags, --gitlab-api, --link-existing, --prune and --overwrite
+    /// Change an existing import, and run another pass. Omitted settings are kept. A new --from drops the
+    /// connection options, --base, --restore, --no-tags, --gitlab-api, --link-existing, --prune and --overwrite
     #[arg(long)]
     replace: bool,
     /// Show what would be copied, and change nothing

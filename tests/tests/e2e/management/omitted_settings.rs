@@ -123,7 +123,9 @@ async fn rules_and_accounts_keep_their_settings() {
             vec![
                 (
                     "robot renew job --claim ref=next",
-                    json!({ "federation": { "issuer": "https://ci.test", "audience": "registry", "claims": { "ref": "next" } } }),
+                    json!({ "federation": {
+                        "issuer": "https://ci.test", "audience": "registry", "claims": { "ref": "next" },
+                    } }),
                 ),
                 ("robot renew job --clear group,issuer", json!({ "groups": [], "federation": null })),
             ],

@@ -3,8 +3,8 @@
 use proto::admin::{RemoteSummary, UpstreamSettings};
 use state::rows::Policy;
 
-pub(crate) const INCLUDE_HINT: &str = "name the repositories with --include, such as 'team/*', or use '*' for all; in the \
-                                       API and in a settings file, that is `allow`";
+pub(crate) const INCLUDE_HINT: &str = "name the repositories with --include, such as 'team/*', or use '*' for all; \
+                                       in the API and in a settings file, that is `allow`";
 
 /// A connection, and the names that clients may pull through it.
 #[derive(Clone, Debug, Default)]

@@ -129,7 +129,8 @@ async fn file_manages_upstreams_and_mirrors_with_their_passwords() {
         password_file.display()
     );
     let file = format!(
-        "[[upstream]]\nname = 'hub'\nallow = ['*']\nttl = '1001ms'\n{connection}[[mirror]]\nprefix = 'out'\n{connection}"
+        "[[upstream]]\nname = 'hub'\nallow = ['*']\nttl = '1001ms'\n{connection}\
+         [[mirror]]\nprefix = 'out'\n{connection}"
     );
 
     source.set_auth(Auth::basic("ci:s3cret-a"));

@@ -124,7 +124,7 @@ fn check_secret_is_new(context: &Context, name: &str, credential: &str) -> Resul
         || context.view().is_secret_retired(credential)?;
     if is_old && account.is_none_or(|account| account.credential != credential) {
         let message = format!("the secret for `{name}` was replaced or removed earlier, and cannot be used again");
-        let hint = "put the robot's current secret or a new one where `secret_env` or `secret_file` points, or remove that key";
+        let hint = "put the current secret or a new one in `secret_env` or `secret_file`, or remove that key";
         return Err(Error::precondition(message, hint));
     }
     Ok(())

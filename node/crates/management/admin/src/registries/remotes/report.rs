@@ -89,8 +89,8 @@ fn describe_rejected_login(kind: RemoteKind, name: &str) -> Problem {
         RemoteKind::Mirror => format!("mirror create PREFIX --name {name}"),
     };
     ProblemCode::LoginRejected.with(format!(
-        "the registry of {kind} {name} rejects its login; set it again with `cluster-cli {command} --replace --username \
-         NAME`"
+        "the registry of {kind} {name} rejects its login; set it again with `cluster-cli {command} --replace \
+         --username NAME`"
     ))
 }
 
