@@ -13,12 +13,14 @@ use proto::admin::{
     RemoteConnection, ScanDatabaseSettings, SetGrantRequest, SignerTrust, SsoIssuer, UpstreamSettings, WebhookSettings,
 };
 
+type Names = &'static [&'static str];
+
 const ID: &str = "cleared_settings";
 
 static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Each command with its settings, and those of them that have no default.
-const COMMANDS: &[(&str, &[&[&str]], &[&str])] = &[
+const COMMANDS: &[(&str, &[Names], Names)] = &[
     ("upstream create", &[UpstreamSettings::NAMES, RemoteConnection::NAMES], &[]),
     ("import start", &[ImportSettings::NAMES, RemoteConnection::NAMES], &[]),
     ("mirror create", &[MirrorSettings::NAMES, RemoteConnection::NAMES], &[]),
@@ -34,7 +36,7 @@ const COMMANDS: &[(&str, &[&[&str]], &[&str])] = &[
 ];
 
 /// Options that give a value to settings of another name.
-const SHORTHANDS: &[(&str, &[&str])] = &[
+const SHORTHANDS: &[(&str, Names)] = &[
     ("preset", &["format", "kind"]),
     ("repositories-file", &["repository"]),
     ("allow-anyone", &["claim"]),

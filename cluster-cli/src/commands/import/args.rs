@@ -171,7 +171,8 @@ pub(crate) struct ImportStart {
     #[arg(long)]
     prune: bool,
     /// Largest share of the imported tags that may be deleted within a day. Default: 25
-    #[arg(long, value_name = "PERCENT", requires = "with_prune", value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, value_name = "PERCENT", requires = "with_prune")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     prune_max: Option<u32>,
     /// Also move tags that existed before the import started
     #[arg(long)]
