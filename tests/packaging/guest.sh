@@ -17,7 +17,7 @@ passed "installation neither starts nor enables the unit"
 systemctl enable --now longshore
 useradd --create-home tester
 fails runuser -u tester -- env -u XDG_CONFIG_HOME cluster-cli init --region paris --open
-cluster-cli init --region paris --open --node 127.0.0.1:7000
+cluster-cli init --region paris --open
 passed "root can run init as soon as the unit has started, and an ordinary user cannot"
 
 socket=(--endpoint unix:/var/lib/longshore/admin.sock)

@@ -387,19 +387,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let is_owner = async |user: Uid| {
-            // A socket belongs to the file system user of its thread.
-            let connecting = std::thread::spawn(move || {
-                nix::unistd::setfsuid(user);
-                std::net::TcpStream::connect(address)
-            });
-            let _client = connecting.join().unwrap().unwrap();
+            let client = TcpStream::connect(address).await.unwrap();
+            std::os::unix::fs::fchown(&client, Some(user.as_raw()), None).unwrap();
             is_local_owner(&listener.accept().await.unwrap().0).unwrap()
         };
         assert!(is_owner(Uid::effective()).await);
         if Uid::effective().is_root() {
             assert!(!is_owner(Uid::from_raw(1337)).await);
         } else {
-            skip(Requirement::Namespaces, "only root can act as another user");
+            skip(Requirement::Namespaces, "only root can give a socket to another user");
         }
     }
 }
