@@ -222,12 +222,12 @@ fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError +
     })
 }
 
-/// Routes for a node that is not serving: 503 with `reason` for `/v2`, the API and the console, and 404 elsewhere.
-/// `None` means that the node has not started yet.
+/// Routes for a node that is not serving: 503 with `reason` for `/v2`, logins, the API and the console, and 404
+/// elsewhere. `None` means that the node has not started yet.
 pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: Option<&str>) -> Routes {
     let error = reason.map_or_else(ApiError::not_started, ApiError::unavailable);
     reject_all(limits, tasks, move |path| {
-        if path == "/v2" || path.starts_with("/v2/") || Surface::of(path).is_some() {
+        if path.starts_with("/v2/") || route_template(path).is_some() || Surface::of(path).is_some() {
             error.clone()
         } else {
             ApiError::unknown_path(path)

@@ -20,7 +20,8 @@ const TAG: &str = "/v2/team/app/manifests/v1";
 const BLOCKED: &str = "/v2/team/app/manifests/bad";
 
 async fn start() -> (Cluster, Operator) {
-    let options = Options { login: true, ..Options::meshed().with_short_failover_wait() };
+    let allowed = vec!["export_failed", "audit_write_failed"];
+    let options = Options { login: true, allowed, ..Options::meshed().with_short_failover_wait() };
     let cluster = Cluster::start(3, options).await;
     cluster.make_leader(0).await;
     let paris = Operator(cluster.regions[0].endpoint());
@@ -41,6 +42,10 @@ async fn create_robot(paris: &Operator, name: &str) -> String {
     let secret = paris.run(&format!("robot create {name}")).await;
     paris.run(&format!("grant {name} pull team")).await;
     basic(name, secret.trim())
+}
+
+fn client(cluster: &Cluster, index: usize, authorization: &str) -> Registry {
+    Registry::at(cluster.regions[index].http.to_string()).with_authorization(authorization)
 }
 
 async fn get(registry: &Registry, path: &str) -> HttpResponse {
@@ -81,7 +86,7 @@ async fn change_everything(cluster: &Cluster, paris: &Operator, robot: &str, see
 
 async fn assert_first_answers_are_current(cluster: &Cluster, robot: &str, digest: &str) {
     let tokyo = cluster.at(TOKYO);
-    let removed = Registry::at(cluster.regions[TOKYO].registry()).with_authorization(robot);
+    let removed = client(cluster, TOKYO, robot);
     let (tag, blocked, token, api, ready) = tokio::join!(
         first_answer(&tokyo, TAG),
         first_answer(&tokyo, BLOCKED),
@@ -171,7 +176,7 @@ async fn every_revocation_names_the_region_that_lacks_it() {
     cluster.partition(TOKYO);
 
     let secret = paris.run_unapplied("robot renew ci", "tokyo").await;
-    let renewed = Registry::at(cluster.regions[0].registry()).with_authorization(basic("ci", secret.trim()));
+    let renewed = client(&cluster, 0, &basic("ci", secret.trim()));
     assert_eq!(get(&renewed, "/token").await.status, StatusCode::OK, "the new secret was printed");
     for command in ["revoke ci team", "role remove ci", "robot remove ci", "operator remove bob"] {
         paris.run_unapplied(command, "tokyo").await;
@@ -185,7 +190,7 @@ async fn every_revocation_names_the_region_that_lacks_it() {
     let page = visitor.confirm(&preview, "by-console").await;
     assert!(page.contains("tokyo has not applied it") && page.contains("--for applied="), "{page}");
 
-    let api = Api(Registry::at(cluster.regions[0].registry()).with_authorization(basic("admin", admin.trim())));
+    let api = Api(client(&cluster, 0, &basic("admin", admin.trim())));
     let change = api.call(200, "DELETE /robots/by-api", Value::Null).await;
     assert_eq!(change["unapplied"]["regions"], json!(["tokyo"]), "{change}");
     let confirm = change["unapplied"]["command"].as_str().unwrap().strip_prefix("cluster-cli ").unwrap();
