@@ -11,7 +11,7 @@ use crate::fixture::{Fixture, remote};
 async fn grant_is_refused_if_its_tags_would_limit_nothing() {
     let fixture = Fixture::start().await;
     for permission in ["pull", "bypass", "report"] {
-        fixture.operator.call(400, "PUT /grants/app/bob", json!({ "permissions": [permission], "tags": ["v*"] })).await;
+        fixture.operator.call(409, "PUT /grants/app/bob", json!({ "permissions": [permission], "tags": ["v*"] })).await;
     }
     fixture.operator.create("/grants/app/bob", json!({ "permissions": ["push"], "tags": ["v*"] })).await;
     fixture.stop().await;
@@ -24,7 +24,7 @@ async fn gate_on_a_cache_must_check_pulls() {
     fixture.operator.create("/upstreams/hub", remote(&source, json!({ "prefix": "hub" }))).await;
     for path in ["/gates/hub", "/gates/hub%2Flibrary"] {
         let refusal =
-            fixture.operator.call(400, &format!("PUT {path}"), json!({ "tags": ["*"], "deny": "high" })).await;
+            fixture.operator.call(409, &format!("PUT {path}"), json!({ "tags": ["*"], "deny": "high" })).await;
         assert_eq!(refusal["hint"], "add --pulls");
         fixture.operator.create(path, json!({ "tags": ["*"], "deny": "high", "pulls": true })).await;
     }
@@ -35,7 +35,7 @@ async fn gate_on_a_cache_must_check_pulls() {
 async fn robot_of_a_public_issuer_needs_a_claim_of_one_customer() {
     let fixture = Fixture::start().await;
     let robot = |claims| json!({ "federation": { "issuer": "https://gitlab.com", "audience": "r", "claims": claims } });
-    let refusal = fixture.operator.call(400, "PUT /robots/ci?dry_run=true", robot(json!({ "ref": "main" }))).await;
+    let refusal = fixture.operator.call(409, "PUT /robots/ci?dry_run=true", robot(json!({ "ref": "main" }))).await;
     assert!(refusal["hint"].as_str().unwrap().contains("project_path"), "{refusal}");
     let claims = json!({ "ref": "main", "project_path": "example/app" });
     fixture.operator.call(200, "PUT /robots/ci?dry_run=true", robot(claims)).await;
