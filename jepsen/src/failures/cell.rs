@@ -220,7 +220,7 @@ impl Checks<'_> {
         Ok(())
     }
 
-    /// `status` says that pushes work, as they do. It names the victim unless that is healthy again.
+    /// `status` agrees with the nodes on where pushes work. It names the victim unless that is healthy again.
     async fn check_status(&self) -> Result<(), String> {
         let status = self.status().await?;
         let findings = format!("{} {}", status["problems"], status["warnings"]);
@@ -233,10 +233,19 @@ impl Checks<'_> {
             }
             _ => findings.contains(victim),
         };
-        if status["pushes_ok"] == true && names_failure {
+        // A region that is up without a working store refuses pushes. In a region with zones, the siblings take them.
+        let has_failed_store = matches!(self.failure, Failure::DiskFails | Failure::BucketFails | Failure::DiskFull);
+        let is_refusing = has_failed_store && !self.regions.testbed.layout.has_siblings();
+        let no_pushes = status["no_pushes"].as_str().unwrap_or_default();
+        let describes_pushes = if is_refusing {
+            status["pushes_ok"] == false && no_pushes == format!("pushes fail in {victim}")
+        } else {
+            status["pushes_ok"] == true
+        };
+        if describes_pushes && names_failure {
             return Ok(());
         }
-        Err(format!("`status` is wrong: pushes_ok is {}, with {findings}", status["pushes_ok"]))
+        Err(format!("`status` is wrong: pushes_ok is {} ({no_pushes}), with {findings}", status["pushes_ok"]))
     }
 
     async fn push_and_lose_origin(&self) -> Result<Image, String> {
