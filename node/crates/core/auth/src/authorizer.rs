@@ -133,7 +133,7 @@ impl Authorizer {
                 "this node is still joining and cannot authorize requests yet; use another node"
             }));
         }
-        if !self.registry.finish_catching_up().await {
+        if self.registry.metadata().reads.is_catching_up() && !self.registry.finish_catching_up().await {
             return Err(Error::Unavailable(if self.registry.is_plain_region() {
                 "this region is still catching up with the cluster; retry, or use another region"
             } else {

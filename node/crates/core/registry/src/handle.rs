@@ -230,13 +230,10 @@ impl Handle {
     }
 
     /// Waits while this node catches up after a restart or an outage. Returns `false` if a request cannot wait longer.
+    #[boxed]
     pub async fn finish_catching_up(&self) -> bool {
         let metadata = &self.inner.metadata;
-        !metadata.reads.is_catching_up()
-            || matches!(
-                tokio::time::timeout(metadata.wait_max(), metadata.reads.finish_catching_up()).await,
-                Ok(Ok(()))
-            )
+        matches!(tokio::time::timeout(metadata.wait_max(), metadata.reads.finish_catching_up()).await, Ok(Ok(())))
     }
 
     /// How long this node has been without quorum contact, and so without permission updates. `None` while it has

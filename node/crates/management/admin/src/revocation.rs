@@ -7,6 +7,7 @@ mod rule;
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Handle, Origin};
 use domain::NodeId;
 use futures_util::future::join_all;
@@ -58,6 +59,7 @@ impl Recipients {
     }
 
     /// Waits briefly until they have applied `revision`, and describes those that have not.
+    #[boxed]
     pub async fn confirm(&self, metadata: &Handle, revision: u64) -> Option<Unapplied> {
         self.confirm_by(metadata, revision, clock::now() + CONFIRMATION_WAIT).await
     }

@@ -138,6 +138,7 @@ impl Reads {
 
     /// Call this before a decision that rests on the local state alone, such as a permission check. Returns at once
     /// unless the node [is catching up](Self::is_catching_up), and fails if that takes too long.
+    #[boxed]
     pub async fn finish_catching_up(&self) -> Result<(), ReadError> {
         if self.is_catching_up() { self.view(ReadConsistency::Pull, None).await.map(drop) } else { Ok(()) }
     }

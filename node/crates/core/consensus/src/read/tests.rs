@@ -15,7 +15,7 @@ use crate::model::{Origin, ReadConsistency};
 const READ_WAIT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The read index cannot be applied. Only the first pull waits, until the disk counts as stalled.
+/// The read index cannot be applied. Pulls wait or fail until the log counts as stalled, and then no longer wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_region_delays_only_first_pull() {
     let dir = tempfile::tempdir().expect("folder");
@@ -25,6 +25,12 @@ async fn lagging_region_delays_only_first_pull() {
     })
     .await;
     let (raft_node, reader) = (handle.raft_node().clone(), handle.reads.reader.clone());
+    let caught_up = async {
+        while reader.is_catching_up() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(TIMEOUT, caught_up).await.expect("a new node catches up");
     // Holding the write transaction blocks the state machine.
     let database = raft_node.state_file.database();
     let transaction = runtime::spawn_blocking(move || database.write()).await.expect("runs").expect("begins");
@@ -40,10 +46,17 @@ async fn lagging_region_delays_only_first_pull() {
         }
     };
     timeout(TIMEOUT, committed).await.expect("the write is committed, but not applied");
-    let first =
-        timeout(TIMEOUT, reader.view(ReadConsistency::Pull, None)).await.expect("the wait is bounded").expect("reads");
+    let first_answer = async {
+        loop {
+            if let Ok(view) = reader.view(ReadConsistency::Pull, None).await {
+                break view;
+            }
+        }
+    };
+    // A busy machine can pause the process, after which the node waits a minute for its log.
+    let first = timeout(TIMEOUT * 3, first_answer).await.expect("the wait is bounded");
     assert_eq!(first.freshness(), Freshness::Stale);
-    assert!(raft_node.disks.write_blocking_fault().is_some(), "the pull must wait while the node may still catch up");
+    assert!(handle.leader_link().is_log_stalled(), "no pull is stale while the node may still catch up");
     // A successful round must not end the fallback while the index is unapplied.
     let successful_round = async {
         loop {

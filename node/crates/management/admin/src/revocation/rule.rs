@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn grant_is_narrowed_by_fewer_actions_or_fewer_tags() {
-        let push = |tags| grant(Actions::PUSH.with_implied(), tags);
+        let push = |tags| grant(Actions::PUSH.union(Actions::PULL), tags);
         for (before, after, expected) in [
             (None, push(&[]), false),
             (None, grant(Actions::NONE, &[]), true),
