@@ -11,6 +11,10 @@ use crate::fixture::Fixture;
 const USER: &str = "secret-user";
 const ROBOT: &str = "secret-robot";
 
+fn get(path: &str) -> HttpRequest {
+    HttpRequest::new(Method::GET, path)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn public_repository_names_no_account_on_any_route() {
     let fixture = Fixture::start().await;
@@ -27,7 +31,6 @@ async fn public_repository_names_no_account_on_any_route() {
     fixture.grant("*", "pull", "payments").await;
 
     let pages = [
-        "/v2/_events",
         "/api/v1/repositories/payments%2Fapi/images/v1/gate?tag=gated-1",
         "/console/repositories",
         "/console/repository?name=payments/api",
@@ -38,17 +41,21 @@ async fn public_repository_names_no_account_on_any_route() {
     let operations = tenants::operations(&fixture.operator, "payments").await;
     let reads = operations.into_iter().map(|operation| operation.request).filter(|read| read.method == Method::GET);
     let mut revealing = Vec::new();
-    for request in reads.chain(pages.map(|path| HttpRequest::new(Method::GET, path))) {
+    for request in reads.chain(pages.map(get)) {
         let anonymous = fixture.anonymous().send(request.clone()).await;
         assert!(!anonymous.text().contains("secret-"), "{}: {}", request.path, anonymous.text());
         if anonymous.status == 200 && user.send(request.clone()).await.text().contains("secret-") {
             revealing.push(request.path);
         }
     }
-    for part in ["/v2/_events", "v1/events", "/tags", "/history", "v1/trash", "/exceptions", "/gate", "/console/image"]
-    {
+    for part in ["v1/events", "/tags", "/history", "v1/trash", "/exceptions", "/gate", "/console/image"] {
         assert!(revealing.iter().any(|path| path.contains(part)), "an account sees no name at {part}: {revealing:?}");
     }
+    let issued = fixture.anonymous().expect(200, get("/token?scope=repository:payments/api:pull")).await;
+    let bearer = format!("Bearer {}", issued["token"].as_str().unwrap());
+    let feed = fixture.anonymous().expect(200, get("/v2/_events").header("authorization", &bearer)).await.to_string();
+    assert!(feed.contains("tag-moved") && !feed.contains("secret-"), "{feed}");
+    assert!(user.expect(200, get("/v2/_events")).await.to_string().contains(USER));
     let history = fixture.anonymous().get("/repositories/payments%2Fapi/tags/v1/history").await;
     assert_eq!(json!([history["moves"][0]["actor"], history["moves"][0]["actor_type"]]), json!(["", "user"]));
     assert_ne!(history["moves"][0]["digest"], Value::Null);

@@ -125,7 +125,7 @@ fn managed_by_others(file: &SettingsFile, target: &Settings, unmanaged: &[Resour
     shared.chain(target.team_only.iter().cloned()).sorted().collect()
 }
 
-/// Lets the file overrule the other party. The operators can then also prune what teams have added, but not the reverse.
+/// Lets the file overrule the other party. The operators can then also prune what teams have added.
 pub(crate) fn take_over(cluster: &mut Settings, file: &SettingsFile) {
     let is_team = cluster.is_team;
     cluster.foreign.retain(|id| is_team && !file.declares(id));

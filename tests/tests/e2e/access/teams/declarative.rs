@@ -70,7 +70,7 @@ async fn file_creates_robots_and_everything_that_names_them() {
     assert!(warnings.contains("readable without a login") && warnings.contains("deplyo"), "{warnings}");
     assert_eq!(warnings.matches("unclaimed").count(), 1, "{warnings}");
 
-    let secrets = report(&operator, &file, "--show-secrets", 0).await["robot_secrets"].take();
+    let secrets = report(&operator, &file, "--show-secrets --yes", 0).await["robot_secrets"].take();
     let generated = secrets["payments/ci"].as_str().unwrap();
     assert_eq!(secrets.as_object().unwrap().len(), 1);
     assert_settled(&operator, &file).await;

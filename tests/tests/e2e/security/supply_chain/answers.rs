@@ -252,7 +252,7 @@ async fn check_import(site: &Site) {
     let (code, imported) = site.fixture.cli.partial_json(&command).await.expect("an import");
     assert_eq!(json!([code, imported["skipped"]]), json!([1, 2]));
     assert_eq!(imported["imported"], json!([{ "advisory": LOW, "scope": "team/api@*", "package": "" }]));
-    assert_eq!(imported["warnings"].as_array().map(Vec::len), Some(2));
+    assert_eq!(imported["warnings"].to_string().matches("skipped ").count(), 2, "{imported}");
     assert_eq!(site.lead.get(SCAN).await["summary"], "1 critical, 1 excepted");
     let first = site.lead.get("/scan/exceptions?limit=1").await;
     let second = format!("/scan/exceptions?limit=1&after={}", first["next"].as_str().expect("a cursor"));

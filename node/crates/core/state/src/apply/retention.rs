@@ -13,7 +13,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::attached_tags::attached_image;
 use super::deployments::Deployments;
-use super::tag_rank::Rank;
+use super::tag_rank::{Rank, last_push};
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{Command, ExpireRequest};
 use crate::level::{
@@ -60,17 +60,6 @@ pub(crate) fn expired_before(state: &impl ReadState, meta: Option<&Meta>, age_ms
         return Ok((meta.cluster_time_ms + 1).saturating_sub(age_ms));
     }
     Ok(state.tick_older_than(meta.cluster_time_ms, age_ms)?.map_or(0, |tick| tick.time_ms))
-}
-
-/// The revision of a tag's last push.
-pub(crate) fn last_push(
-    state: &impl ReadState,
-    repository: &RepositoryName,
-    tag: &Tag,
-    row: &TagRow,
-) -> Result<Revision, Error> {
-    let renewal: Option<RenewalRow> = state.row(&space::tag_renewal(repository, tag))?;
-    Ok(renewal.map_or(row.revision, |renewal| renewal.pushed))
 }
 
 impl RetentionEvaluator {

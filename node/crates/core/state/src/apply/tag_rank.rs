@@ -8,13 +8,24 @@ use std::collections::BTreeMap;
 use domain::{RepositoryName, Revision, Tag};
 
 use super::ApplyContext;
-use super::retention::last_push;
 use crate::command::Ingest;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::rows::{TagOrder, TagRow};
-use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
+use crate::table::retention::RenewalRow;
+use crate::table::{Error, space};
+
+/// The revision of a tag's last push.
+pub(crate) fn last_push(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    tag: &Tag,
+    row: &TagRow,
+) -> Result<Revision, Error> {
+    let renewal: Option<RenewalRow> = state.row(&space::tag_renewal(repository, tag))?;
+    Ok(renewal.map_or(row.revision, |renewal| renewal.pushed))
+}
 
 /// What is known about the last push of a tag. Times are Unix times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

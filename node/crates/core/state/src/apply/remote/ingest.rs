@@ -8,7 +8,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 use super::imports::unfinished_job;
 use super::{check_fence, require};
 use crate::apply::namespace_removal::check_not_removed;
-use crate::apply::retention::last_push;
+use crate::apply::tag_rank::last_push;
 use crate::apply::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{Command, Ingest, PutManifest, TrashChange};
 use crate::level::{REMOTE_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};

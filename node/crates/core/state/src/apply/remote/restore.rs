@@ -8,7 +8,7 @@ use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use super::imports::unfinished_job;
 use super::ingest::importer;
 use super::{check_fence, require};
-use crate::apply::retention::last_push;
+use crate::apply::tag_rank::last_push;
 use crate::apply::{ApplyContext, ApplyError};
 use crate::command::{Command, Ingest, PutManifest, ReplicaRef, TrashChange};
 use crate::level::SAFE_DEFAULTS_LEVEL;

@@ -4,7 +4,7 @@ use domain::{Digest, RepositoryName, Tag};
 
 use super::graph::{Graph, RELATED_MAX};
 use crate::apply::ApplyContext;
-use crate::apply::retention::last_push;
+use crate::apply::tag_rank::last_push;
 use crate::apply::team_trash::counters_for;
 use crate::command::{Command, Ingest};
 use crate::level::{DEFAULT_TRASH_MS, MANAGEMENT_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};

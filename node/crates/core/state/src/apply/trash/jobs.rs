@@ -9,7 +9,7 @@ use super::graph::Graph;
 use super::removal::RemovalPlan;
 use super::restore::{RestorePlan, TagAge};
 use crate::apply::immutability::Immutability;
-use crate::apply::retention::last_push;
+use crate::apply::tag_rank::last_push;
 use crate::apply::{ApplyContext, ApplyError, into_refusal};
 use crate::command::{Evidence, PutManifest};
 use crate::level::{OWNERSHIP_LEVEL, Rules};

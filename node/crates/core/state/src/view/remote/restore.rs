@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::remote::restore::is_restored;
-use crate::apply::retention::last_push;
-use crate::apply::tag_rank::{Age, Rank};
+use crate::apply::tag_rank::{Age, Rank, last_push};
 use crate::command::Ingest;
 use crate::rows::{Manifest, RestorePoint, TagRow};
 use crate::table::read::ReadState;

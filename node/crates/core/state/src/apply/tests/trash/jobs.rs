@@ -1,7 +1,7 @@
 //! Deleting, restoring and purging whole repositories.
 
 use super::*;
-use crate::apply::retention::last_push;
+use crate::apply::tag_rank::last_push;
 use crate::outcome::{InvalidCommand, Refusal};
 use crate::rows::Quota;
 use crate::rows::TrashAction::{Delete, Purge, Restore};
