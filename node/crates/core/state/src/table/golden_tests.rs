@@ -50,7 +50,15 @@ impl GoldenLines {
         let longer = [&value[..], &[0]].concat();
         assert_eq!(R::decode(&longer), Err(DecodeError("trailing bytes after the last field")), "{name}");
         let mut newer = value.clone();
-        let with_version_2 = [Space::Quotas, Space::Retentions, Space::Removals, Space::Members, Space::PendingTags];
+        let with_version_2 = [
+            Space::Quotas,
+            Space::Retentions,
+            Space::Removals,
+            Space::Members,
+            Space::PendingTags,
+            Space::Tags,
+            Space::TrashUndo,
+        ];
         newer[0] += if with_version_2.iter().any(|space| *space as u8 == key[0]) { 2 } else { 1 };
         assert_eq!(R::decode(&newer), Err(DecodeError("unknown version byte")), "{name}");
         for at in 1..value.len() {
@@ -135,6 +143,7 @@ fn repository_rows(lines: &mut GoldenLines) {
     let (revision, at_ms, region) = (Revision(9), 1_700_000_000_000, RegionId(1));
     let row = TagRow { digest: DIGEST, revision, at_ms, actor: actor(), region, order: TagOrder::Log };
     lines.row("tag", &space::tag(&name, &tag), &row);
+    lines.row("dated-tag", &space::tag(&name, &tag), &TagRow { order: TagOrder::Date, ..row });
     lines.row("tagged", &space::tagged(&name, &DIGEST, &tag), &Marker);
     let row = TagMoveRow { number: 7, digest: Some(DIGEST), at_ms, actor: actor(), region };
     lines.row("move", &space::history(&name, &tag, 9), &row);
