@@ -228,6 +228,7 @@ mod tests {
     fn replacing_the_node_of_a_sibling_names_that_member() {
         let check = |member| check_replacement(&cluster_with_siblings(), &new_member("paris", member), 4);
         assert!(check(None).unwrap_err().hint.ends_with("--member paris-2"));
-        assert_eq!(check(Some("paris-2")), Ok(None));
+        let risk = check(Some("paris-2")).unwrap().expect("replacing a running node needs consent");
+        assert!(risk.text.starts_with("node 4 of paris-2 is up"), "{risk:?}");
     }
 }

@@ -48,7 +48,7 @@ pub(crate) enum MirrorCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Compare every tag with the target, and push what differs. Asks before it replaces images that only the target has
+    /// Compare every tag with the target, and push what differs. Asks before the target loses an image
     #[command(after_help = "Examples:\n  cluster-cli mirror sync team --wait")]
     Sync {
         #[command(flatten)]
