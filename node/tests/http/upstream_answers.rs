@@ -1,7 +1,7 @@
 //! What clients and operators see when an upstream refuses a manifest or the login, and which image a name means.
 
 use http::Method;
-use proto::admin::{NodeStatusRequest, Problem};
+use proto::admin::{NodeStatusRequest, Problem, SetEventsRequest, WebhookEgress};
 use serde_json::{Value, json};
 use tests::api::tenants::{source_image, source_with_image};
 use tests::client::{HttpRequest, HttpResponse};
@@ -27,6 +27,12 @@ fn with_login(mut body: Value, password: &str) -> Value {
     body["connection"]["username"] = "ci".into();
     body["connection"]["password"] = password.into();
     body
+}
+
+async fn allow_realm(fixture: &Fixture, source: &SourceRegistry) {
+    let port = source.realm_origin().rsplit(':').next().unwrap().parse().unwrap();
+    let egress = WebhookEgress { networks: vec!["127.0.0.0/8".to_owned()], ports: vec![port], plain: true };
+    fixture.owner.client().set_events(SetEventsRequest { egress: Some(egress), ..Default::default() }).await.unwrap();
 }
 
 async fn await_status(fixture: &Fixture, status: u16) {
@@ -83,6 +89,7 @@ async fn rejected_login_is_a_problem_until_it_is_replaced() {
     let logins: [fn(&str) -> Auth; 2] = [Auth::basic, Auth::bearer];
     for (auth, is_forbidden) in [(logins[0], false), (logins[1], false), (logins[0], true)] {
         let source = source_with_image().await;
+        allow_realm(&fixture, &source).await;
         source.set_auth(auth("ci:old"));
         fixture.operator.create("/upstreams/hub", with_login(cache(&source), "old")).await;
         assert_eq!(get(&fixture, TAG).await.status, 200);

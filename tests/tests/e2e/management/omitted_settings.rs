@@ -22,7 +22,7 @@ async fn assert_changes(fixture: &Fixture, command: &str, (path, pointer): (&str
     assert_eq!(read().await, expected, "{command}");
 }
 
-const VOLATILE: &[&str] = &["etag", "changed_by", "changed_at_ms", "expires_in_ms", "state", "cursor", "pending"];
+const VOLATILE: &[&str] = &["etag", "changed_by", "changed_at_ms", "expires_in_ms", "state", "as_of"];
 
 fn write(fixture: &Fixture, name: &str, text: &str) -> String {
     let file = fixture.cluster.directory().join(name);
@@ -184,6 +184,7 @@ async fn widening_needs_consent_and_a_rejected_login_fails_the_status() {
     fixture.cli.run("upstream create hub --replace --include app --include new").await;
 
     // The form shows no password, and must keep it.
+    fixture.cli.run("webhook allow --network 127.0.0.0/8").await;
     fixture.operator.create("/users/ops", json!({ "password": PASSWORD })).await;
     fixture.cli.run("role set ops operate").await;
     let console = Visitor::new(&fixture.cluster, &format!("ops:{PASSWORD}"));

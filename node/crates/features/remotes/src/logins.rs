@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use futures_util::future::join_all;
 use state::rows::{ImportPhase, Remote, RemoteKind};
 use state::view::{Error, View};
@@ -54,6 +55,7 @@ impl Remotes {
 
     /// Runs until the future is dropped. A node forgets a rejection when it restarts, so it first checks the logins
     /// that it starts with.
+    #[boxed]
     pub async fn watch_logins(self) {
         let read = || self.reads.local_view().and_then(|view| logins(&view)).unwrap_or_default();
         let mut unchecked = Vec::from_iter(read().into_iter().map(|login| login.remote));

@@ -1,15 +1,23 @@
 //! Tests how `apply` authorizes registry clients.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::fixture::{Fixture, child, digest, put, repo, subject, tag};
 use crate::access::client_actor;
 use crate::command::{AuthChange, Command, ManifestChild, SetPrincipal};
 use crate::outcome::{InvalidCommand, Outcome, Refusal};
 use crate::rows::{Actions, Grant};
 
+/// A secret cannot be set again once an account has lost it.
+pub(super) fn new_secret() -> String {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    format!("sha256:{:064x}", COUNT.fetch_add(1, Ordering::Relaxed))
+}
+
 fn user(name: &str, groups: &[&str]) -> Command {
     Command::Auth(AuthChange::SetPrincipal(SetPrincipal {
         name: name.to_owned(),
-        credential: Some("sha256:00".to_owned()),
+        credential: Some(new_secret()),
         groups: Some(groups.iter().map(|group| (*group).to_owned()).collect()),
         ttl_ms: None,
         overlap_ms: 0,
@@ -209,7 +217,7 @@ pub(super) fn password_user(name: &str) -> Command {
 }
 
 pub(super) fn robot(name: &str) -> Command {
-    let credential = Some("sha256:00".to_owned());
+    let credential = Some(new_secret());
     Command::Auth(AuthChange::SetPrincipal(SetPrincipal {
         name: name.to_owned(),
         credential,

@@ -434,7 +434,7 @@ impl CommandGenerator {
             }
             6 | 7 => AuthChange::SetPrincipal(SetPrincipal {
                 name: if self.rng.one_in(3) { format!("{name}+ci") } else { name },
-                credential: self.rng.one_in(2).then(|| format!("sha256:0{}", self.rng.below(3))),
+                credential: self.rng.one_in(2).then(|| format!("sha256:{:02}", self.rng.below(50))),
                 groups: self.rng.one_in(2).then(|| ["dev".to_owned()].into()),
                 ttl_ms: self.rng.one_in(4).then_some(100_000),
                 overlap_ms: if self.rng.one_in(4) { 50_000 } else { 0 },

@@ -16,7 +16,7 @@ fn identity(change: IdentityChange) -> Command {
 }
 
 fn account(name: &str) -> Command {
-    let credential = Some(if name.ends_with("ci") { "sha256:00" } else { "$argon2id$" }.to_owned());
+    let credential = Some(if name.ends_with("ci") { super::access::new_secret() } else { "$argon2id$".to_owned() });
     Command::Auth(AuthChange::SetPrincipal(SetPrincipal {
         name: name.to_owned(),
         credential,
