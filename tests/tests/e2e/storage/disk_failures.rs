@@ -331,7 +331,7 @@ async fn blobs_leave_inodes_free_and_a_node_without_any_restarts() {
 #[tokio::test]
 #[ignore = "runs by area"]
 async fn node_keeps_its_memory_out_of_core_dumps() {
-    let mut cluster = Cluster::start(1, Options::default()).await;
+    let cluster = Cluster::start(1, Options::default()).await;
     let process = PathBuf::from(format!("/proc/{}", cluster.regions[0].process().id()));
     let limits = std::fs::read_to_string(process.join("limits")).unwrap();
     let limit = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
