@@ -218,7 +218,9 @@ async fn pages_of_the_api_equal_the_cli_listing() {
     cli.run("repo delete team/app-b --yes").await;
     let (listed, mut after) = (cli.json("trash list").await.unwrap(), String::new());
     assert_eq!(Vec::from_iter(listed.iter().map(|item| &item["kind"])), ["image", "tag", "repository", "tag"]);
-    for item in listed {
+    for mut item in listed {
+        // Anonymous clients see no names.
+        item["deleted_by"] = "".into();
         let (_, page) = call(&client, Method::GET, &format!("/api/v1/trash?limit=1&after={after}")).await;
         assert_eq!(page["items"], json!([item]));
         after = page["next"].as_str().unwrap_or_default().to_owned();
