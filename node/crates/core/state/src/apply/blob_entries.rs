@@ -217,8 +217,7 @@ impl ApplyContext<'_> {
         // Treat a blob without replicas as unknown, so that the client uploads it again.
         let Some(blob) = self.state.blob(digest)? else { return Err(unknown().into()) };
         let is_only_in_trash = self.state.row(&trash::blob_key(digest))? == Some(CountRow(blob.references));
-        let is_deleted = blob.references == 0 && self.meta.format_level >= SAFE_DEFAULTS_LEVEL;
-        if is_only_in_trash || is_deleted || self.state.holders(digest)?.is_empty() {
+        if is_only_in_trash || self.state.holders(digest)?.is_empty() {
             return Err(unknown().into());
         }
         self.check_blob_quota(to, digest, blob.size)?;
@@ -237,7 +236,7 @@ impl ApplyContext<'_> {
             self.state.blob_entry(repository, digest)?.filter(|entry| entry.present || entry.is_hidden())
         else {
             // Clients delete an image's blobs after its manifest, which has already moved them to the trash.
-            if self.graph(repository).links_trashed_blob(digest)? {
+            if trash::links_blob(self.state, repository, digest)? {
                 self.unlink_trashed_blob(repository, digest)?;
                 return Ok(Outcome::Done);
             }

@@ -13,7 +13,6 @@ use domain::{Digest, MemberId, Tag};
 
 use super::attached_tags::companion_subject;
 use super::immutability::Immutability;
-use super::trash::graph::Graph;
 use super::{ApplyError, check_limit, quota, require};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
@@ -170,7 +169,7 @@ fn resolve_children(
         let stored = entry.as_ref().is_some_and(|entry| entry.present);
         // The client may have seen the blob just before the last image that used it was deleted.
         let is_trashed = entry.is_some_and(|entry| entry.is_hidden())
-            || (!stored && Graph { state, repository: &put.repository }.links_trashed_blob(&digest)?);
+            || (!stored && trash::links_blob(state, &put.repository, &digest)?);
         let holders = if stored || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
             if declared != UNKNOWN_SIZE || !is_schema1(&put.media_type) {

@@ -2,7 +2,9 @@
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
+use super::Error;
 use super::content::BodyRow;
+use super::read::ReadState;
 use super::space::{KeyBuilder, KeyPart, Space};
 use crate::codec::{DecodeError, Field, Reader, Writer, impl_row};
 use crate::outcome::{Outcome, Refusal};
@@ -102,6 +104,11 @@ pub(crate) fn entry_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8>
 
 pub(crate) fn unlinked_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     Index::Unlinked.key().repository(repository).digest(digest).build()
+}
+
+/// True if the blob is in the repository's trash, and a client can still reference or delete it.
+pub(crate) fn links_blob(state: &impl ReadState, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+    Ok(state.contains_key(&entry_key(repository, digest))? && !state.contains_key(&unlinked_key(repository, digest))?)
 }
 
 pub(crate) fn blob_key(digest: &Digest) -> Vec<u8> {

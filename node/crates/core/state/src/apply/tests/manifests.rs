@@ -277,6 +277,7 @@ fn durability_counts_cordoned_but_not_unready_regions() {
 #[test]
 fn index_children_resolve_to_manifests_or_blobs() {
     let mut fixture = Fixture::one_region();
+    fixture.turn_trash_off();
     fixture.record("r", 1, 1);
     fixture.put_ok(put("r", 100, &[1], &[]));
     fixture.record("r", 2, 1);

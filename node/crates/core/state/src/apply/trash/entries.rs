@@ -34,7 +34,7 @@ impl ApplyContext<'_> {
         Ok(Deletion { revision: self.index, at_ms, actor, period_ms })
     }
 
-    /// True if nobody has asked for a trash, and the command exists to free space: eviction, or pruning at an edge site.
+    /// True if nobody has chosen a period, and the command exists to free space: eviction, or an edge site's pruning.
     fn skips_default_trash(&self, repository: &RepositoryName) -> Result<bool, Error> {
         let frees_space = matches!(self.proposal.command, Command::Remote(_))
             || matches!(self.ingest(), Some(Ingest::Import { is_edge_site: true, .. }));
@@ -224,7 +224,7 @@ impl ApplyContext<'_> {
         repository: &RepositoryName,
         blob: &Digest,
     ) -> Result<(), Error> {
-        if self.meta.format_level < SAFE_DEFAULTS_LEVEL || !self.graph(repository).links_trashed_blob(blob)? {
+        if self.meta.format_level < SAFE_DEFAULTS_LEVEL || !trash::links_blob(self.state, repository, blob)? {
             return Ok(());
         }
         self.state.put(trash::unlinked_key(repository, blob), &Marker)

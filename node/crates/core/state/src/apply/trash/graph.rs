@@ -74,12 +74,6 @@ impl<S: ReadState> Graph<'_, S> {
         Ok(self.is_live(digest)? || self.is_trashed(digest)?)
     }
 
-    /// True if the blob is in the trash, and a client can still reference or delete it.
-    pub(crate) fn links_trashed_blob(&self, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.state.contains_key(&trash::entry_key(self.repository, digest))?
-            && !self.state.contains_key(&trash::unlinked_key(self.repository, digest))?)
-    }
-
     pub(crate) fn node(&self, digest: &Digest) -> Result<Option<Node>, Error> {
         if let Some(row) = self.state.manifest(self.repository, digest)? {
             return Ok(self.state.body(self.repository, digest)?.map(|body| Node { row, body, trashed_blobs: None }));

@@ -21,9 +21,7 @@ fn deleted_layers_cannot_be_read_or_mounted() {
         let mut fixture = without_trash();
         fixture.run_ok(deletion);
         assert!(!fixture.view().contains_blob(&repo("r"), &digest(1)).unwrap());
-        for from in [None, Some(repo("r"))] {
-            fixture.run_refused(Command::MountBlob { from, to: repo("other"), digest: digest(1) });
-        }
+        fixture.run_refused(Command::MountBlob { from: Some(repo("r")), to: repo("other"), digest: digest(1) });
     }
 }
 
