@@ -201,13 +201,10 @@ impl Chain {
         self.receivers.iter().map(|receiver| (receiver.node(), receiver.handicap())).collect()
     }
 
-    fn observed(&self) -> Vec<Candidate> {
-        self.receivers.iter().map(Receiver::as_observed).collect()
-    }
-
     fn assign(&mut self, distances: Distances<'_>, now: Instant) {
         if self.ranked != self.handicaps() {
-            let order = rank(self.origin, &self.observed(), distances);
+            let observed = Vec::from_iter(self.receivers.iter().map(Receiver::as_observed));
+            let order = rank(self.origin, &observed, distances);
             self.receivers.sort_by_key(|receiver| order.iter().position(|ranked| ranked.node == receiver.node()));
             self.ranked = self.handicaps();
         }
@@ -378,7 +375,8 @@ impl Chain {
     /// The first receiver has no source to be compared with, so only the measured speeds of the links can show this.
     fn slow_first_hop(&self) -> Option<Remedy> {
         let first = self.live().next().filter(|first| !first.is_behind)?;
-        first.as_observed().is_outrun(&self.observed()).then(|| Remedy::MoveReceiver(first.node(), None))
+        let all = Vec::from_iter(self.live().map(|receiver| receiver.candidate));
+        first.candidate.is_outrun(&all).then(|| Remedy::MoveReceiver(first.node(), None))
     }
 
     /// Either end can make a hop slow. The receiver moves first. The source moves if its next receiver is slow too, or
@@ -406,6 +404,10 @@ impl Chain {
                 None
             }
             Remedy::MoveReceiver(node, source) => {
+                if source.is_none() {
+                    // It may have come first because its slowness was taken for that of its source.
+                    self.receivers.iter_mut().for_each(|receiver| receiver.is_slow_source = false);
+                }
                 self.suspect = source;
                 self.update(node, |receiver| receiver.is_behind = true);
                 Some(node)

@@ -73,7 +73,10 @@ impl Upload {
             self.now += TICK;
             let totals = Vec::from_iter((0..10).map(|node| self.chain.acked(NodeId(node))));
             let slow = self.chain.review(self.now, &|node| totals[node.0 as usize], &|_, _| None);
-            self.slow.extend(slow.map(|node| node.0));
+            if let Some(node) = slow {
+                self.slow.push(node.0);
+                self.candidates[node.0 as usize - 1].is_slow = true;
+            }
         }
         outcome
     }
