@@ -273,7 +273,7 @@ async fn leave_of_a_stand_in_says_what_it_waits_for() {
     cluster.at(PARIS).push_image("app", "v1", &image(10)).await.unwrap();
     let mut command = tokio::process::Command::from(tests::binaries::cli());
     command.args(["leave", "oslo", "--yes", "--endpoint", &operator.0]).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut leave = command.spawn().unwrap();
+    let mut leave = command.stdout(Stdio::null()).spawn().unwrap();
     let mut lines = BufReader::new(leave.stderr.take().unwrap()).lines();
     let is_named = async {
         while let Some(line) = lines.next_line().await.unwrap() {

@@ -250,27 +250,26 @@ fn put_requires_replicas_in_enough_ready_regions() {
 }
 
 #[test]
-fn durability_counts_cordoned_but_not_unready_regions() {
+fn durability_counts_cordoned_but_not_new_regions() {
     let mut fixture = Fixture::three_regions();
     fixture.record("r", 1, 1);
     fixture.replicate(2, &[1]);
     fixture.run_ok(Command::SetCordoned { member: MemberId(2), cordoned: true });
     fixture.put_ok(put("r", 100, &[1], &[]));
-    // Replace the node of region 2. Both remaining ready regions are needed, but only one has the blob.
+    // The replica of region 2 is lost with its node.
     fixture.run_ok(admit("b", Some(2), 118));
     let not_durable = Refusal::NotYetDurable { digests: vec![digest(1)], have: 1, need: 2 };
     assert_eq!(fixture.put_refused(put("r", 101, &[1], &[])), not_durable);
-    fixture.open(20, 4, 2);
+    fixture.run_ok(admit("d", None, 119));
+    fixture.open(20, 5, 4);
     fixture.replicate(20, &[1]);
-    assert_eq!(fixture.put_refused(put("r", 101, &[1], &[])), not_durable, "a joining region never counts");
-    fixture.set_state(2, MemberState::Backfilling);
-    assert_eq!(
-        fixture.put_refused(put("r", 101, &[1], &[])),
-        not_durable,
-        "a backfilling region does not count either"
-    );
-    fixture.run_ok(Command::AdvanceBackfill { member: MemberId(2), from: None });
-    fixture.set_state(2, MemberState::Ready);
+    assert_eq!(fixture.put_refused(put("r", 101, &[1], &[])), not_durable, "a new region does not count as it joins");
+    fixture.set_state(4, MemberState::Backfilling);
+    assert_eq!(fixture.put_refused(put("r", 101, &[1], &[])), not_durable, "nor during its backfill");
+    fixture.finish_backfill(4);
+    let of_four_regions = Refusal::NotYetDurable { digests: vec![digest(1)], have: 2, need: 3 };
+    assert_eq!(fixture.put_refused(put("r", 101, &[1], &[])), of_four_regions);
+    fixture.replicate(3, &[1]);
     fixture.put_ok(put("r", 101, &[1], &[]));
 }
 
