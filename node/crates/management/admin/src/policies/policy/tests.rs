@@ -134,7 +134,10 @@ fn run_plan(mut view: View, edits: BTreeMap<&str, Option<PolicySettings>>) -> Vi
         view = view.after(&[command]).unwrap().unwrap();
         for name in PREFIXES.iter().skip(1).chain(&["other"]) {
             assert_eq!(model.effective(name), enforced(&view, name), "{name} after {request:?}");
-            for group in [&Setting::DELETION[..], &[Setting::Placement, Setting::Durability]] {
+            // A cache has no trash, whatever it inherits.
+            let mut deletion = Setting::DELETION.to_vec();
+            deletion.retain(|setting| *setting != Setting::Trash || !policy::is_within(name, "a/cache"));
+            for group in [&deletion[..], &[Setting::Placement, Setting::Durability]] {
                 let is_mixed =
                     [&current, &wanted].iter().all(|end| model.resolved(name).differs(&end.resolved(name), group));
                 assert!(!is_mixed, "{name} mixes old and new {group:?} after {request:?}");
