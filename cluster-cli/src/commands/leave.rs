@@ -276,18 +276,23 @@ fn affected_repositories(impact: &LeaveResponse) -> Option<String> {
 
 /// Without `force`, the node refuses to lose a blob. With it, the loss may grow while the user reads the question.
 async fn confirm(endpoints: &Endpoints, scope: &Scope, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
-    let mut impact = impact.clone();
-    while consent::obtain(&risks(scope, &impact, force))? && force {
-        impact = preview_leave(endpoints, scope, force, |_| {}).await?;
+    if consent::is_given() {
+        return Ok(());
+    }
+    errln!("{}", describe_impact(scope, impact, force));
+    let mut current = impact.clone();
+    while consent::obtain(&risks(scope, &current, force))? && force {
+        current = preview_leave(endpoints, scope, force, |_| {}).await?;
     }
     Ok(())
 }
 
 fn risks(scope: &Scope, impact: &LeaveResponse, force: bool) -> Vec<Risk> {
-    let text = describe_impact(scope, impact, force);
-    let mut risks = vec![RiskKind::Irreversible.of_each(&text, [scope])];
+    let mut risks = vec![RiskKind::Irreversible.of(format!("{scope} is permanently removed from the cluster"))];
     if force && impact.last_copies > 0 {
-        risks.push(RiskKind::DeletesImages.of_each(&text, [impact.last_copies, impact.last_copy_bytes]));
+        let blobs = units::count(impact.last_copies, "blob");
+        let text = format!("the only replica of {blobs} ({}) is lost", units::bytes(impact.last_copy_bytes));
+        risks.push(RiskKind::DeletesImages.of(text));
     }
     risks.into_iter().map(|risk| Risk { name_to_type: scope.name().to_string(), ..risk }).collect()
 }

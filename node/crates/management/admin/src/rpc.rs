@@ -156,7 +156,7 @@ pub async fn call(context: Context, method: &str, request: Bytes) -> Result<Byte
         return run_change(context, decode(request)?).await;
     }
     if let Some(change) = changes::find(method) {
-        let may_have_risks = proto::rpc::may_have_risks(method, &request);
+        let may_have_risks = method == "PreviewRollback" || proto::rpc::may_have_risks(method, &request);
         let (response, report) = change(context.with_intent(CLI_INTENT), request).await?;
         debug_assert!(
             may_have_risks || report.change.iter().all(|change| change.risks.is_empty()),

@@ -109,7 +109,7 @@ async fn only_a_change_of_a_role_needs_an_owner() {
         assert!(code == expected && printed.contains("owner"), "{role} {flags}: {printed}");
     }
     assert_eq!(operator.run("apply --export").await, exported);
-    let (code, printed) = apply_as(&cluster, "operate", &with_policy, "").await;
+    let (code, printed) = apply_as(&cluster, "operate", &with_policy, "--yes").await;
     assert!(code == 0 && printed.contains("applied 1 change"), "{printed}");
     cluster.finish().await;
 }

@@ -186,10 +186,10 @@ impl Site {
                     (self.fill(case, &case.file), "")
                 };
                 let mut result = apply(&self.fixture.cli, &file, &format!("{prune} {flag}")).await;
-                // A file needs consent only where the API's plan has a risk.
+                // A file needs consent only where the equivalent command does.
                 if result.0 == 2 && result.1.contains("--yes") {
-                    let plan = self.api(case, true).await.1;
-                    assert!(plan["risks"][0].is_object(), "{}\n{plan}", result.1);
+                    let command = self.command(case).await;
+                    assert!(command.contains(" --yes"), "{}\n{command}", result.1);
                     result = apply(&self.fixture.cli, &file, &format!("{prune} --yes")).await;
                 }
                 let (code, output) = result;
