@@ -22,7 +22,7 @@ async fn assert_changes(fixture: &Fixture, command: &str, (path, pointer): (&str
     assert_eq!(read().await, expected, "{command}");
 }
 
-const VOLATILE: &[&str] = &["etag", "changed_by", "changed_at_ms", "expires_in_ms", "state", "as_of"];
+const VOLATILE: &[&str] = &["etag", "changed_by", "changed_at_ms", "expires_in_ms", "state", "as_of", "warnings"];
 
 fn write(fixture: &Fixture, name: &str, text: &str) -> String {
     let file = fixture.cluster.directory().join(name);

@@ -369,3 +369,17 @@ fn pruned_manifest_stays_restorable_for_its_trashed_tag() {
     assert!(fixture.view().manifest(&repo("app"), &digest(100)).unwrap().is_some());
     assert!(fixture.view().is_restored_from_trash(&repo("app"), &digest(100)).unwrap());
 }
+
+#[test]
+fn new_source_has_supplied_no_blob() {
+    let (mut fixture, _) = imported(ImportPhase::Copying);
+    let is_supplied = |fixture: &Fixture| fixture.view().import_supplied(&stored(fixture, "old"), &digest(1)).unwrap();
+    for (url, expected) in [("https://old.example.com", true), ("https://other.example.com", false)] {
+        let mut job = stored(&fixture, "old");
+        job.remote.url = url.into();
+        fixture.change(RemoteChange::SetImport(Box::new(job))).unwrap();
+        assert_eq!(is_supplied(&fixture), expected, "{url}");
+        fixture.clean_up();
+        assert_eq!(is_supplied(&fixture), expected, "{url}");
+    }
+}
