@@ -51,7 +51,10 @@ async fn public_repository_names_no_account_on_any_route() {
     for part in ["v1/events", "/tags", "/history", "v1/trash", "/exceptions", "/gate", "/console/image"] {
         assert!(revealing.iter().any(|path| path.contains(part)), "an account sees no name at {part}: {revealing:?}");
     }
-    let issued = fixture.anonymous().expect(200, get("/token?scope=repository:payments/api:pull")).await;
+    let issued = fixture
+        .anonymous()
+        .expect(200, get("/token?scope=registry:catalog:*&scope=repository:payments/api:pull"))
+        .await;
     let bearer = format!("Bearer {}", issued["token"].as_str().unwrap());
     let feed = fixture.anonymous().expect(200, get("/v2/_events").header("authorization", &bearer)).await.to_string();
     assert!(feed.contains("tag-moved") && !feed.contains("secret-"), "{feed}");
