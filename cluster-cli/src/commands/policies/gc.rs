@@ -107,7 +107,7 @@ fn deletions_table(deletions: &[Removed], colour: bool) -> String {
         let (item, reason) = match deletion.kind() {
             RemovedKind::Tag if *evicted => (format!("{repository}:{tag}"), EVICTED),
             RemovedKind::Manifest if *evicted => (repository.clone(), EVICTED),
-            RemovedKind::Tag => (format!("{repository}:{tag}"), "tag matched no retention rule"),
+            RemovedKind::Tag => (format!("{repository}:{tag}"), "tag expired, or no rule kept it"),
             RemovedKind::Manifest => (repository.clone(), "unreferenced manifest"),
             RemovedKind::Link => (repository.clone(), "blob not used by any manifest"),
             _ => (units::bytes(*bytes), "blob not in any repository"),
@@ -164,9 +164,9 @@ mod tests {
             evicted: false,
         };
         let expected = "
-  REVISION  TIME                 ITEM         REASON                         DIGEST
-        12  2025-11-21 20:34:56  team/api:v1  tag matched no retention rule  sha256:ab
-        12  2025-11-21 20:34:56  2.00 kB      blob not in any repository     sha256:ab
+  REVISION  TIME                 ITEM         REASON                           DIGEST
+        12  2025-11-21 20:34:56  team/api:v1  tag expired, or no rule kept it  sha256:ab
+        12  2025-11-21 20:34:56  2.00 kB      blob not in any repository       sha256:ab
 ";
         let all = [deletion(RemovedKind::Tag, "team/api", "v1"), deletion(RemovedKind::Blob, "", "")];
         assert_eq!(String::from("\n") + &deletions_table(&all, false), expected);
