@@ -130,7 +130,11 @@ fn released_grpc_names_and_field_numbers_are_kept() {
 
 /// Checks the JSON fields, routes and metrics of a cluster on the release's data. This changes the data.
 pub(crate) async fn assert_same_interface(cluster: &Cluster, unpacked: &Path) {
-    let interface = Interface::released();
+    let mut interface = Interface::released();
+    // The changelog announces that this is null until someone sets a period.
+    for exchange in interface.api.iter_mut().filter(|exchange| exchange.path == "/api/v1/policies/_") {
+        exchange.fields.retain(|field| field != ".trash_ms number");
+    }
     let registry = cluster.at(0);
     // Some fields and metrics appear only once the nodes have measured something.
     for exchange in &interface.api {
