@@ -73,10 +73,12 @@ impl ListOptions {
         rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
         render: impl FnOnce(&T, bool) -> String,
     ) -> Result<(), Failure> {
-        self.print_and_check(request, rpc, render, |_| Ok(())).await
+        self.print_pages(request, rpc, render).await?;
+        warn_if_stale(&self.common.endpoints).await;
+        Ok(())
     }
 
-    /// Like [`ListOptions::print`]. `check` then fails if the answer is incomplete.
+    /// Like [`ListOptions::print`], but then fails if the answer is stale, or if `check` finds it incomplete.
     pub(super) async fn print_and_check<Q: Clone, T: Paged>(
         &self,
         request: impl Fn(String, u32) -> Q,
@@ -84,26 +86,45 @@ impl ListOptions {
         render: impl FnOnce(&T, bool) -> String,
         check: impl FnOnce(&T) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        let all = self.print_pages(request, rpc, render).await?;
+        require_current(&self.common.endpoints).await?;
+        check(&all)
+    }
+
+    async fn print_pages<Q: Clone, T: Paged>(
+        &self,
+        request: impl Fn(String, u32) -> Q,
+        rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
+        render: impl FnOnce(&T, bool) -> String,
+    ) -> Result<T, Failure> {
         let all = fetch_pages(&self.common.endpoints, self.limit, request, rpc).await?;
-        warn_if_stale(&self.common.endpoints).await;
         let note = if all.next().is_some() { "The list stops at --limit.\n" } else { "" };
         self.common.output.print(&all, |colour| render(&all, colour) + note)?;
-        check(&all)
+        Ok(all)
     }
 }
 
-/// A node without quorum answers from its local state.
-pub(super) async fn warn_if_stale(endpoints: &Endpoints) {
+/// A node without quorum answers from its local state. Returns what to call it, if it has none.
+async fn stale_source(endpoints: &Endpoints) -> Result<Option<String>, Failure> {
     if endpoints.is_registry() {
-        if endpoints.get("/whoami").await.is_ok_and(|identity| identity["as_of"]["stale"] == true) {
-            errln!("warning: this may be out of date, because the region has no quorum; run `cluster-cli status`");
-        }
-        return;
+        let identity = endpoints.get("/whoami").await?;
+        return Ok((identity["as_of"]["stale"] == true).then(|| "the region".to_owned()));
     }
-    let status = endpoints.call(READ, &admin::NodeStatusRequest {}, Client::node_status).await;
-    if let Ok(admin::NodeStatusResponse { member, quorum_heard: false, .. }) = status {
-        errln!("warning: this may be out of date, because {member} has no quorum; run `cluster-cli status`");
+    let status = endpoints.call(READ, &admin::NodeStatusRequest {}, Client::node_status).await?;
+    Ok((!status.quorum_heard).then_some(status.member))
+}
+
+pub(super) async fn warn_if_stale(endpoints: &Endpoints) {
+    if let Ok(Some(source)) = stale_source(endpoints).await {
+        errln!("warning: this may be out of date, because {source} has no quorum; run `cluster-cli status`");
     }
+}
+
+/// For a command whose exit code is a verdict, which an old state cannot give.
+pub(super) async fn require_current(endpoints: &Endpoints) -> Result<(), Failure> {
+    let Some(source) = stale_source(&endpoints.clone().quiet()).await? else { return Ok(()) };
+    let message = format!("this answer may be out of date, because {source} has no quorum");
+    Err(Failure::unavailable(message, "ask another region, or retry when `cluster-cli status` shows a quorum"))
 }
 
 /// Parses `team`, `team/`, or `/` for the empty prefix.

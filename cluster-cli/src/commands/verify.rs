@@ -54,7 +54,8 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
         return Err(Failure::usage(message, "specify a repository name or a prefix of complete path segments"));
     }
     options.common.output.print(&to_json(&report, options.deep), |_| summary(&report, options.deep) + "\n")?;
-    check_report(&report, options.repair)
+    check_report(&report, options.repair)?;
+    listing::require_current(&options.common.endpoints).await
 }
 
 /// Checks the repositories under `repo` without reading blob contents.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, MemberEntry, RegionState};
 use crate::commands::account;
 use crate::commands::image::{Image, arrived_bytes, image, image_replication, progress_line};
-use crate::commands::listing::QUERY;
+use crate::commands::listing::{QUERY, require_current};
 use crate::commands::members::{Scope, find_member, find_region, unknown_region_error};
 use crate::output::{errln, outln, units};
 use crate::value_parsers::{duration_ms, member_name, region_name};
@@ -230,7 +230,7 @@ async fn check_condition(
             let status = image_replication(endpoints, image).await?;
             let region = region.as_ref().map(|region| region.as_str());
             deadline.record_progress(awaited_regions(&status, region).map(arrived_bytes).sum(), Instant::now());
-            let unmet = check_complete(&status, region)?;
+            let unmet = confirm_image(endpoints, check_complete(&status, region)?).await?;
             if let (None, Some(reason)) = (&unmet, ImageState::from_code(&status.availability).reason()) {
                 return Ok(ControlFlow::Break(format!("only the stored parts of {image} are replicated: {reason}")));
             }
@@ -238,7 +238,8 @@ async fn check_condition(
         }
         Condition::Scanned(image) => {
             let request = image.scan_request(String::new(), 1);
-            check_scanned(image, &endpoints.call(QUERY, &request, Client::show_scan).await?)?
+            let scan = endpoints.call(QUERY, &request, Client::show_scan).await?;
+            confirm_image(endpoints, check_scanned(image, &scan)?).await?
         }
         Condition::Ready(scope) if scope.member.is_none() && endpoints.is_registry() => {
             let region = endpoints.get(&format!("/regions/{}", scope.region)).await?;
@@ -280,6 +281,14 @@ fn check_complete(image: &ImageStatusResponse, region: Option<&str>) -> Result<O
 }
 
 /// Fails if waiting would not help.
+/// A stale node cannot confirm a condition, because the tag may have moved since.
+async fn confirm_image(endpoints: &Endpoints, unmet: Option<String>) -> Result<Option<String>, Failure> {
+    if unmet.is_none() {
+        require_current(endpoints).await?;
+    }
+    Ok(unmet)
+}
+
 fn check_scanned(image: &Image, scan: &ShowScanResponse) -> Result<Option<String>, Failure> {
     let hint = match scan.status.as_str() {
         "scanned" => return Ok(None),

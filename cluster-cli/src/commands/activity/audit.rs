@@ -15,6 +15,7 @@ use proto::admin::{AuditRequest, KeepAuditRequest};
 use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
 use crate::client::consent;
+use crate::commands::listing::require_current;
 use crate::output::{self, Cell, errln, out, print_json, table, units};
 use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, READ, WRITE};
@@ -87,11 +88,12 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     }
     if verify {
         let checkpoint = checkpoint.as_deref().map(parse_chain_hash).transpose()?;
-        let report = match file {
-            Some(file) => tokio::task::block_in_place(|| verify_export(&file, checkpoint))?,
+        let report = match &file {
+            Some(file) => tokio::task::block_in_place(|| verify_export(file, checkpoint))?,
             None => verify_cluster_log(&endpoints, checkpoint).await?,
         };
-        return print_report(&report, output.json);
+        print_report(&report, output.json)?;
+        return if file.is_some() { Ok(()) } else { require_current(&endpoints).await };
     }
     let filter =
         AuditRequest { actor: options.actor, action: options.action, target: options.target, ..Default::default() };

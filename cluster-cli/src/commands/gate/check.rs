@@ -7,7 +7,7 @@ use policy::describe_prefix;
 use proto::admin::{CheckGateRequest, CheckGateResponse, GateDecision, GateVerdict};
 
 use crate::commands::image::{Image, image};
-use crate::commands::listing::{QUERY, warn_if_stale};
+use crate::commands::listing::{QUERY, require_current};
 use crate::output::{Style, errln, units};
 use crate::value_parsers::tag;
 use crate::{Client, CommonArgs, Failure};
@@ -35,9 +35,9 @@ pub(super) async fn run(GateCheck { image, tag, common }: GateCheck) -> Result<(
         tag: tag.map(|tag| tag.to_string()).unwrap_or_default(),
     };
     let response = common.endpoints.call(QUERY, &request, Client::check_gate).await?;
-    warn_if_stale(&common.endpoints).await;
     common.output.print(&response, |colour| render(&response, colour))?;
     response.problems.iter().for_each(|problem| errln!("warning: {}", escape(problem)));
+    require_current(&common.endpoints).await?;
     if response.allowed {
         return Ok(());
     }

@@ -32,6 +32,7 @@ use self::plan::{Plan, Status};
 use self::review::Reviewer;
 use self::values::Environment;
 use crate::client::consent;
+use crate::commands::listing::require_current;
 use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
 use crate::failure::describe_io_error;
@@ -113,6 +114,7 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     let mut cluster = rpc::read_cluster(&options.common.endpoints, &file.teams, is_needed).await?;
     let endpoints = options.common.endpoints.clone().quiet();
     rpc::read_owners(&endpoints, &file.teams, &mut cluster.settings).await?;
+    require_current(&endpoints).await?;
     let problems = team::problems(&file, &cluster.settings);
     if !problems.is_empty() {
         return Err(invalid_file(path, problems));
@@ -160,12 +162,13 @@ async fn print_export(options: &Apply) -> Result<(), Failure> {
     if settings.is_team {
         team::confine(&mut settings, None);
     }
-    if !options.common.output.json {
+    if options.common.output.json {
+        export::notes(&settings).iter().for_each(|note| errln!("note: {}", escape(note)));
+        print_json(&export::to_json(&settings))?;
+    } else {
         out!("{}", export::to_toml(&settings));
-        return Ok(());
     }
-    export::notes(&settings).iter().for_each(|note| errln!("note: {}", escape(note)));
-    print_json(&export::to_json(&settings))
+    require_current(&options.common.endpoints).await
 }
 
 fn source_name(path: &Path) -> String {

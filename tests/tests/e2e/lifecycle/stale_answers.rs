@@ -147,6 +147,7 @@ async fn cut_off_region_is_unready_and_refuses_backups_only_while_it_sees_a_curr
         assert!(code == Some(3) && errors.contains("may lack acknowledged pushes"), "{command}: {errors}");
     }
     assert!(!file.exists());
+    assert_no_verdicts(&operator, &cluster.directory().join("settings.toml")).await;
 
     cluster.kill(0);
     for registry in [&tokyo, &cluster.at(1)] {
@@ -201,4 +202,14 @@ async fn every_revocation_names_the_region_that_lacks_it() {
     cluster.await_ready().await;
     paris.run("robot remove new").await;
     cluster.finish().await;
+}
+
+/// Each of these commands would otherwise succeed on the old state.
+async fn assert_no_verdicts(stale: &Operator, settings: &std::path::Path) {
+    std::fs::write(settings, "webhook = []").unwrap();
+    let check = format!("apply --check -f {}", settings.display());
+    for command in [&check, "gate check team/app:v1", "scan find CVE-2099-0001", "audit --verify"] {
+        let (code, errors) = stale.exit_code_and_errors(command).await;
+        assert!(code == Some(3) && errors.contains("has no quorum"), "{command}: {errors}");
+    }
 }

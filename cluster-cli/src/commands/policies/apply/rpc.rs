@@ -22,7 +22,6 @@ use crate::commands::access::rpc::fetch_access;
 use crate::commands::listing::fetch_pages;
 use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, group_teams, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
-use crate::output::errln;
 use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
 
 /// A page of signers with the largest trusted roots still fits in one response.
@@ -40,9 +39,6 @@ pub(crate) async fn read_cluster(
         return read_team(endpoints, teams.clone()).await;
     }
     let cluster = endpoints.cluster().await?;
-    if let Some(reason) = cluster.no_writes {
-        errln!("warning: the settings that this node reports may be out of date: {reason}");
-    }
     let now_ms = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
     let mut snapshot = Snapshot { now_ms, ..Snapshot::default() };
     for region in cluster.regions.iter().filter(|region| !region.witness && region.state != RegionState::Leaving) {
