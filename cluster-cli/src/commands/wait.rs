@@ -280,7 +280,6 @@ fn check_complete(image: &ImageStatusResponse, region: Option<&str>) -> Result<O
     Ok((!reason.is_empty()).then_some(reason))
 }
 
-/// Fails if waiting would not help.
 /// A stale node cannot confirm a condition, because the tag may have moved since.
 async fn confirm_image(endpoints: &Endpoints, unmet: Option<String>) -> Result<Option<String>, Failure> {
     if unmet.is_none() {
@@ -289,6 +288,7 @@ async fn confirm_image(endpoints: &Endpoints, unmet: Option<String>) -> Result<O
     Ok(unmet)
 }
 
+/// Fails if waiting would not help.
 fn check_scanned(image: &Image, scan: &ShowScanResponse) -> Result<Option<String>, Failure> {
     let hint = match scan.status.as_str() {
         "scanned" => return Ok(None),
