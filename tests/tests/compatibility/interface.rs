@@ -130,12 +130,11 @@ fn released_grpc_names_and_field_numbers_are_kept() {
 
 /// Checks the JSON fields, routes and metrics of a cluster on the release's data. This changes the data.
 pub(crate) async fn assert_same_interface(cluster: &Cluster, unpacked: &Path) {
-    let mut interface = Interface::released();
-    // The changelog announces that this is null until someone sets a period.
-    for exchange in interface.api.iter_mut().filter(|exchange| exchange.path == "/api/v1/policies/_") {
-        exchange.fields.retain(|field| field != ".trash_ms number");
-    }
+    let interface = Interface::released();
     let registry = cluster.at(0);
+    // The release had no default trash. The changelog has this step for those who want it to stay that way.
+    assert_eq!(cli_json(cluster, unpacked, "policy show unconfigured")[0]["trash_ms"], 7 * 86_400_000);
+    cli_json(cluster, unpacked, "policy set / --trash off --yes");
     // Some fields and metrics appear only once the nodes have measured something.
     for exchange in &interface.api {
         wait::until("the API's response", WAIT_TIMEOUT, || exchange.replay(&registry)).await;

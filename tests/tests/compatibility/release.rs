@@ -52,7 +52,7 @@ pub(crate) struct Exchange {
     json: Option<Value>,
     /// `PATH TYPE` of each field of the body.
     #[serde(default)]
-    pub(crate) fields: Vec<String>,
+    fields: Vec<String>,
 }
 
 pub(crate) fn directory() -> PathBuf {
