@@ -265,19 +265,17 @@ async fn region_leaves_only_once_a_further_stand_in_has_its_copy() {
     assert!(!operator.run("status").await.contains("replica, in virginia"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
-async fn leave_of_a_stand_in_says_what_it_waits_for() {
-    let (mut cluster, operator) = start(Member::witness("oslo")).await;
+/// Pushes while virginia is full, and expects the third region's `leave` to wait with its copy.
+async fn assert_leave_waits_for_full_region(mut cluster: Cluster, operator: Operator, third: &str) {
     fill_disk(&mut cluster, VIRGINIA).await;
     cluster.at(PARIS).push_image("app", "v1", &image(10)).await.unwrap();
     let mut command = tokio::process::Command::from(tests::binaries::cli());
-    command.args(["leave", "oslo", "--yes", "--endpoint", &operator.0]).stderr(Stdio::piped()).kill_on_drop(true);
+    command.args(["leave", third, "--yes", "--endpoint", &operator.0]).stderr(Stdio::piped()).kill_on_drop(true);
     let mut leave = command.stdout(Stdio::null()).spawn().unwrap();
     let mut lines = BufReader::new(leave.stderr.take().unwrap()).lines();
     let is_named = async {
         while let Some(line) = lines.next_line().await.unwrap() {
-            if line == "waiting for virginia to store blobs that oslo still holds" {
+            if line == format!("waiting for virginia to store blobs that {third} still holds") {
                 return true;
             }
         }
@@ -285,4 +283,21 @@ async fn leave_of_a_stand_in_says_what_it_waits_for() {
     };
     assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, is_named).await, Ok(true));
     assert_eq!(stored(&cluster, STAND_IN, &image(10)), 4);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn leave_of_a_stand_in_says_what_it_waits_for() {
+    let (cluster, operator) = start(Member::witness("oslo")).await;
+    assert_leave_waits_for_full_region(cluster, operator, "oslo").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn region_with_the_second_copy_does_not_leave_while_another_is_full() {
+    // The leader learns of the full disk while the clients drain, which takes twice this default.
+    let region_settings = [("paris", vec![("shutdown.lame_duck", tests::config::quoted("5s"))])].into();
+    let (cluster, operator) =
+        start_with(Member::plain("tokyo"), Options { region_settings, ..Options::default() }).await;
+    assert_leave_waits_for_full_region(cluster, operator, "tokyo").await;
 }

@@ -86,15 +86,17 @@ impl StandInKeeper {
         self.fetcher.context.tasks.token().run_until_cancelled(work).await;
     }
 
-    /// Learns which stores have failed or recovered. Sends nothing while all members keep up.
+    /// Learns which stores have failed or recovered. Sends nothing while all members keep up, and none is leaving.
     async fn probe(&self) {
         let context = &self.fetcher.context;
         let now_ms = context.cluster.time_ms().unwrap_or_default();
         let oldest_ms = self.backlogs.lock().values().filter_map(|backlog| backlog.oldest_ms).min();
         let is_lagging =
             oldest_ms.is_some_and(|since| Duration::from_millis(now_ms.saturating_sub(since)) >= STAND_IN_AFTER);
+        let members = self.metadata.reads.local_view().and_then(|view| view.members()).unwrap_or_default();
+        let is_leaving = members.iter().any(|member| member.decommission.is_some());
         let mut nodes = Vec::from_iter(context.nodes().iter().map(|peer| peer.node));
-        nodes.retain(|node| is_lagging || self.metadata.receivers.is_troubled(*node));
+        nodes.retain(|node| is_lagging || is_leaving || self.metadata.receivers.is_troubled(*node));
         nodes.retain(|node| context.cluster.down_for(*node).is_none());
         join_all(nodes.into_iter().map(|node| request(&self.fetcher, node, &[], false))).await;
     }

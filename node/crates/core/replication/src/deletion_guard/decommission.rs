@@ -28,6 +28,7 @@ use super::confirmer::{Confirmer, Question};
 use super::owners::{describe_wait, first_short_blob};
 use super::{DeletionGuard, Pass, Scan};
 use crate::context::cluster::blocking;
+use crate::context::stand_ins::Outlook;
 use crate::model::error::BoxError;
 use crate::model::findings::ConfirmOptions;
 use crate::peers::network;
@@ -237,10 +238,11 @@ impl DeletionGuard {
         let view = self.metadata.reads.local_view()?;
         let Confirmation { member, next: from, .. } = *scan;
         let excluded = scan.excluded.clone();
+        let unable = Outlook::read(&self.metadata, &view)?.obstacles(u64::MAX);
         let read = move || {
             let (handovers, next) = read_page(&view, member, &excluded, from)?;
             let digests = Vec::from_iter(handovers.iter().map(|blob| blob.digest));
-            let short = first_short_blob(&view, member, &excluded, &digests)?;
+            let short = first_short_blob(&view, member, &excluded, &unable, &digests)?;
             let wait = short.map(|digest| describe_wait(&view, member, &excluded, &digest)).transpose()?;
             Ok((handovers, next, wait))
         };

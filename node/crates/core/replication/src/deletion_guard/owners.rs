@@ -7,6 +7,8 @@ use itertools::Itertools as _;
 use state::rows::FailureDomains;
 use state::view::{Error, View};
 
+use crate::model::handoff::Obstacles;
+
 /// The members of the blob's placement whose regions have no replica, apart from that of `leaving`.
 fn lacking_owners(
     view: &View,
@@ -23,11 +25,12 @@ fn lacking_owners(
 }
 
 /// The first of `digests` that would have fewer replicas than usual without `leaving`, while its placement cannot make
-/// up for that. The replicas of the `excluded` members do not count.
+/// up for that. The replicas of the `excluded` members do not count. The `unable` ones keep theirs, but take no more.
 pub(super) fn first_short_blob(
     view: &View,
     leaving: MemberId,
     excluded: &[MemberId],
+    unable: &Obstacles,
     digests: &[Digest],
 ) -> Result<Option<Digest>, Error> {
     let domains = view.failure_domains()?;
@@ -42,7 +45,7 @@ pub(super) fn first_short_blob(
         // A region that merely lags behind fetches the blob from the others.
         let is_unable = |owner: &MemberId| {
             let Some(row) = domains.0.get(owner) else { return false };
-            row.is_rebuilding || row.is_ready && (has_stand_in || excluded.contains(owner))
+            row.is_rebuilding || row.is_ready && (has_stand_in || excluded.contains(owner) || unable.is_unable(*owner))
         };
         let without = domains.count(holders.iter().copied().filter(|member| *member != leaving));
         if without < domains.count(holders) && lacking_owners(view, &domains, leaving, digest)?.iter().any(is_unable) {
