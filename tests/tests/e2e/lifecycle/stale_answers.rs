@@ -126,7 +126,9 @@ async fn node_that_was_killed_or_frozen_gives_no_answer_from_the_past() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn cut_off_region_is_unready_and_refuses_backups_only_while_it_sees_a_current_one() {
-    let (mut cluster, _) = start().await;
+    let (mut cluster, paris) = start().await;
+    let secret = paris.run("robot create admin").await;
+    paris.run("role set admin view").await;
     let old = push(&cluster, "v1", 1).await;
     cluster.assert_same_state(WAIT_TIMEOUT).await;
     cluster.partition(TOKYO);
@@ -147,6 +149,13 @@ async fn cut_off_region_is_unready_and_refuses_backups_only_while_it_sees_a_curr
         assert!(code == Some(3) && errors.contains("may lack acknowledged pushes"), "{command}: {errors}");
     }
     assert!(!file.exists());
+    let admin = client(&cluster, TOKYO, &basic("admin", secret.trim()));
+    wait::until("the console to blame this node", WAIT_TIMEOUT, || async {
+        let page = get(&admin, "/console/regions").await.text();
+        let is_true = page.contains("The rest of the cluster has a quorum.") && page.contains("This node is cut off");
+        if is_true && !page.contains("recover --help") { Ok(()) } else { Err(page) }
+    })
+    .await;
     assert_no_verdicts(&operator, &cluster.directory().join("settings.toml")).await;
 
     cluster.kill(0);

@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, Region, RegionState};
+use crate::pushes::region_fault;
 use crate::units::series;
 
 /// Which further failures would stop writes. Without a quorum, the lists are empty.
@@ -50,11 +51,14 @@ pub fn has_quorum_without(cluster: &Cluster, is_lost: impl Fn(&Region, &Member) 
     remaining.count() > voter_count(cluster) / 2
 }
 
-/// What pushes need if two regions store blobs, because a majority of two is both.
+/// What pushes need if two regions store blobs, because a majority of two is both. Promises no spare while a region
+/// is down or takes no blobs.
 pub fn durability_note(cluster: &Cluster) -> Option<String> {
     let ready = cluster.regions.iter().filter(|region| region.state == RegionState::Ready);
     let (one, other) = ready.clone().filter(|region| !region.witness).map(|region| &region.name).collect_tuple()?;
+    let has_fault = |region: &Region| region.node().is_none() || region_fault(region).is_some();
     Some(match ready.clone().find(|region| region.witness) {
+        Some(_) if ready.clone().any(has_fault) => return None,
         Some(Region { name, .. }) => format!(
             "pushes survive the loss of {one} or {other}, because {name} then stores new layers; that does not apply to \
              the durability `all` or to strict residency"
@@ -212,7 +216,10 @@ mod tests {
         let mut with_witness = response("p: p1* p2* p3; t: t1* t2* t3; w: w*");
         assert_eq!(durability_note(&received(with_witness.clone())), None);
         with_witness.regions[2].witness = true;
-        assert!(durability_note(&received(with_witness)).unwrap().starts_with("pushes survive the loss of p or t"));
+        let note = durability_note(&received(with_witness.clone())).unwrap();
+        assert!(note.starts_with("pushes survive the loss of p or t"));
+        stop(&mut with_witness, "t");
+        assert_eq!(durability_note(&received(with_witness)), None);
         assert!(durability_note(&received(response("p: p*; t: t*"))).unwrap().ends_with("p and t also need both"));
         assert_eq!(durability_note(&received(response("p: p1* p2* p3*"))), None);
     }

@@ -47,7 +47,7 @@ impl Pushes {
 }
 
 /// Why none of the region's running members takes pushes.
-fn region_fault(region: &Region) -> Option<&'static str> {
+pub(crate) fn region_fault(region: &Region) -> Option<&'static str> {
     region.nodes.iter().filter_map(|member| member.status.as_ref()).map(node_fault).min()?
 }
 

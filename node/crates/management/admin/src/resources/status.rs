@@ -85,13 +85,27 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
             leader_placement: cluster.leader_placement.clone(),
             fault_tolerance: FaultTolerance::of(cluster),
         }),
-        no_quorum_cause: problems::no_quorum_cause(cluster),
+        no_quorum_cause: no_quorum_cause(context, cluster),
+        is_cut_off: is_cut_off(context),
         regions,
         availability: cluster.availability.as_ref().filter(|_| context.has_role(Role::View)).cloned(),
         name_checks: context.has_role(Role::View).then(|| health::name::checks(cluster)),
         problems: explain(problems),
         warnings: explain(problems::warnings(cluster)),
     })
+}
+
+fn is_cut_off(context: &Context) -> bool {
+    let services = context.services();
+    !services.metadata.quorum().has_quorum && services.checks.search.borrow().is_some_and(|search| search.has_found)
+}
+
+fn no_quorum_cause(context: &Context, cluster: &cluster::Cluster) -> &'static str {
+    if is_cut_off(context) && health::links::broken_links(cluster).is_empty() {
+        "this node is cut off from a majority that has a quorum"
+    } else {
+        problems::no_quorum_cause(cluster)
+    }
 }
 
 /// A node that has not been checked yet is not known to be unreachable.
@@ -112,10 +126,14 @@ fn explain(context: &Context, cluster: &cluster::Cluster, problem: problems::Pro
     let problems::Problem { code, region, member, message } = problem;
     let is_region_up = region.as_ref().and_then(|name| cluster.region(name)?.node()).is_some();
     let (message, next_step) = match code.as_str() {
+        // The usual advice ends with a recovery, which would split a cluster that still works.
+        "no_quorum" if context.has_role(Role::View) && is_cut_off(context) => {
+            (message.as_str(), "Use another region, and check this node's peer port with `cluster-cli doctor`.")
+        }
         _ if context.has_role(Role::View) => (message.as_str(), next_step.as_str()),
         "node_unreachable" if is_region_up => ("its node does not respond", "Tell an operator if this lasts."),
         "node_unreachable" => ("its node does not respond", "Use another region, and tell an operator if this lasts."),
-        "no_quorum" => (problems::no_quorum_cause(cluster), "Retry pushes later, or try another region."),
+        "no_quorum" => (no_quorum_cause(context, cluster), "Retry pushes later, or try another region."),
         "link_broken" => (message.as_str(), "Tell an operator if this lasts."),
         "stand_in" if may_see_figures(context) => (message.as_str(), next_step.as_str()),
         _ if may_see_figures(context) => ("`cluster-cli status` shows the details", next_step.as_str()),

@@ -30,6 +30,9 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let tone = tone(&status);
     let verdict = match status.verdict {
         Verdict::Unknown => status.summary.clone(),
+        Verdict::ReadOnly if status.is_cut_off => {
+            format!("{} {} The rest of the cluster has a quorum.", status.pulls, status.summary)
+        }
         Verdict::ReadOnly => format!("{} {}", status.pulls, status.summary),
         Verdict::Ok | Verdict::Degraded => format!("{} {}", status.service, status.summary),
     };

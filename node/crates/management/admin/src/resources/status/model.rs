@@ -30,6 +30,9 @@ pub struct Status {
     /// The cause of the problem `no_quorum`, for a page that already says that writes are unavailable.
     #[serde(skip)]
     pub no_quorum_cause: &'static str,
+    /// This node has no quorum, but can see that other nodes have one.
+    #[serde(skip)]
+    pub is_cut_off: bool,
     pub regions: Vec<Region>,
     /// The findings that make the verdict other than `ok`.
     pub problems: Vec<Problem>,
