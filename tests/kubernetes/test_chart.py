@@ -363,6 +363,13 @@ class ApiServer(NamespaceTest):
             self.deploy("paris", values, *options.split())
             self.assertEqual(self.get("statefulset/longshore-paris")["spec"]["replicas"], replicas)
 
+    def test_second_release_with_the_same_secret_needs_a_peer(self) -> None:
+        self.deploy("paris", SHARED)
+        with self.assertRaisesRegex(CommandFailed, "bootstrap.peers={longshore-paris-peer:7000}"):
+            self.deploy("tokyo", SHARED)
+        self.deploy("tokyo", SHARED, "--set=bootstrap.peers={longshore-paris-peer:7000}")
+        self.deploy("staging", SHARED, "--set=bootstrap.secret.name=other")
+
     def test_new_volume_size_prints_the_command_that_applies_it(self) -> None:
         self.deploy("paris", {})
         self.assertNotIn("patch pvc", self.deploy("paris", {}))

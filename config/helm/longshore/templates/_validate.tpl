@@ -70,7 +70,21 @@
 {{- if $hasSiblings }}{{ include "longshore.validateSiblings" . }}{{ end -}}
 {{- if include "longshore.hasPodFiles" . }}{{ include "longshore.validatePodFiles" . }}{{ end -}}
 {{- if $shared }}{{ include "longshore.validateGrowing" . }}{{ end -}}
+{{- if and .Release.IsInstall (eq $v.bootstrap.mode "auto") (eq $mode "init") }}{{ include "longshore.validateFirstRegion" . }}{{ end -}}
 {{- include "longshore.validateShrinking" . -}}
+{{- end }}
+
+{{/* A release that has the secret of another one is meant to be its next region, and not a second registry. */}}
+{{- define "longshore.validateFirstRegion" -}}
+{{- $shared := include "longshore.sharedSecret" . -}}
+{{- range $other := lookup "apps/v1" "StatefulSet" .Release.Namespace "" | dig "items" list -}}
+  {{- range dig "spec" "template" "spec" "volumes" list $other -}}
+    {{- $hasSecret := and (eq .name "bootstrap-secret-file") (eq (dig "secret" "secretName" "" .) $shared) -}}
+    {{- if and $hasSecret (ne $other.metadata.name (include "longshore.fullname" $)) -}}
+      {{- fail (printf "%s has the same bootstrap.secret, and this release would create a separate registry: to join it, set 'bootstrap.peers={%s-peer:%v}', or else use another secret" $other.metadata.name $other.metadata.name $.Values.peerService.port) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
 {{- end }}
 
 {{- define "longshore.validateSiblings" -}}
