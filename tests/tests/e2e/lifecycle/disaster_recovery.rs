@@ -37,8 +37,9 @@ impl Drill {
     async fn follow_printed(&mut self, printed: &str, skipped_region: &str) {
         for line in printed.lines().filter(|line| line.starts_with("  cluster-cli ") && !line.contains(skipped_region))
         {
-            self.run(if line.contains("owner's") || line.contains("an owner") { "owner" } else { "elsewhere" }, line)
-                .await;
+            let machine = if line.contains("owner's") || line.contains("an owner") { "owner" } else { "elsewhere" };
+            // An operator would answer this question on a terminal.
+            self.run(machine, &line.replace("recover --confirm", "recover --confirm --yes")).await;
         }
     }
 
