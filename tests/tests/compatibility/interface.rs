@@ -128,13 +128,19 @@ fn released_grpc_names_and_field_numbers_are_kept() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
+/// Fields that the release filled only because it had no default trash: a period of 0, and a warning about it.
+const WITHOUT_DEFAULT_TRASH: [&str; 2] =
+    ["GET /api/v1/policies/_ .trash_ms number", "DELETE /api/v1/policies/api .warnings[] string"];
+
 /// Checks the JSON fields, routes and metrics of a cluster on the release's data. This changes the data.
 pub(crate) async fn assert_same_interface(cluster: &Cluster, unpacked: &Path) {
-    let interface = Interface::released();
+    let mut interface = Interface::released();
     let registry = cluster.at(0);
-    // The release had no default trash. The changelog has this step for those who want it to stay that way.
     assert_eq!(cli_json(cluster, unpacked, "policy show unconfigured")[0]["trash_ms"], 7 * 86_400_000);
-    cli_json(cluster, unpacked, "policy set / --trash off --yes");
+    for exchange in &mut interface.api {
+        let Exchange { method, path, fields, .. } = exchange;
+        fields.retain(|field| !WITHOUT_DEFAULT_TRASH.contains(&format!("{method} {path} {field}").as_str()));
+    }
     // Some fields and metrics appear only once the nodes have measured something.
     for exchange in &interface.api {
         wait::until("the API's response", WAIT_TIMEOUT, || exchange.replay(&registry)).await;

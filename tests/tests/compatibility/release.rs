@@ -42,7 +42,7 @@ pub(crate) struct StoredData {
 /// A request, and the release's response.
 #[derive(Deserialize)]
 pub(crate) struct Exchange {
-    method: String,
+    pub(crate) method: String,
     pub(crate) path: String,
     body: String,
     media_type: Option<String>,
@@ -52,7 +52,7 @@ pub(crate) struct Exchange {
     json: Option<Value>,
     /// `PATH TYPE` of each field of the body.
     #[serde(default)]
-    fields: Vec<String>,
+    pub(crate) fields: Vec<String>,
 }
 
 pub(crate) fn directory() -> PathBuf {
