@@ -58,9 +58,15 @@ pub(super) fn render_summary(plan: &Plan) -> String {
             format!("{create} to create, {update} to update, {delete} to delete, {} unchanged", plan.unchanged)
         }
     };
-    for (ids, relation) in [(&plan.skipped, "different from the file"), (&plan.managed_by_others, "not in the file")] {
+    let (beyond, shared): (Vec<_>, Vec<_>) =
+        plan.managed_by_others.iter().partition(|id| plan.target.team_only.contains(id));
+    for (ids, relation) in [
+        (Vec::from_iter(&plan.skipped), "different from the file (see --take-over)"),
+        (shared, "not in the file (see --take-over)"),
+        (beyond, "only a team's own file can change them"),
+    ] {
         if !ids.is_empty() {
-            summary += &format!("\nmanaged by {others}, and {relation} (see --take-over):");
+            summary += &format!("\nmanaged by {others}, and {relation}:");
             summary.extend(ids.iter().map(|id| format!("\n  {id}")));
         }
     }

@@ -65,6 +65,12 @@ impl<'a> Reviewer<'a> {
             add_preview(&mut combined, part);
         }
         warnings.retain(|(_, warning)| !combined.warnings.contains(warning));
+        // The same text is printed only once.
+        for risk in &mut self.risks {
+            if let Some((id, warning)) = warnings.iter().find(|(_, warning)| *warning == risk.text) {
+                risk.text = format!("{id}: {warning}");
+            }
+        }
         plan.warnings.extend(warnings.iter().map(|(id, warning)| format!("{id}: {warning}")));
         plan.warnings.extend(combined.warnings.iter().cloned());
         let has_uncompared_secrets = has_secrets && !self.may_operate;

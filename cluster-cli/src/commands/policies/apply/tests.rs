@@ -330,4 +330,5 @@ fn what_a_team_added_is_listed_and_is_drift_only_with_take_over() {
     let checked = plan(&file, &cluster, true);
     assert!(has_drift(&checked, &cluster.settings));
     assert_eq!(checked.managed_by_others, [team_policy]);
+    assert!(!diff::render_summary(&checked).contains("--take-over"));
 }
