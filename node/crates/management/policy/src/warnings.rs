@@ -31,6 +31,9 @@ pub fn lost_protections(before: &Policies, after: &Policies, regions: usize) -> 
         for glob in unprotected_globs(&old, &new).into_iter().filter(|_| sets(Setting::ImmutableTags)) {
             warn(&format!("tags that match `{glob}` lose their protection, so clients and retention may delete them"));
         }
+        for glob in unkept_globs(&old, &new).into_iter().filter(|_| sets(Setting::Retention)) {
+            warn(&format!("retention no longer keeps the tags that match `{glob}`, so it may delete them"));
+        }
         if sets(Setting::Trash) && new.trash_ms < old.trash_ms {
             warn(describe_shorter_trash(new.trash_ms));
         }
@@ -132,6 +135,17 @@ fn unprotected_globs<'a>(old: &'a EffectivePolicy, new: &'a EffectivePolicy) -> 
     dropped_globs(&old.immutable_tags, &new.immutable_tags)
 }
 
+/// Globs of tags that `old` keeps by their name, and that the retention of `new` may delete.
+fn unkept_globs<'a>(old: &'a EffectivePolicy, new: &'a EffectivePolicy) -> Vec<&'a str> {
+    let rules = &new.retention;
+    if rules.last.is_none() && rules.pushed_ms.or(rules.pulled_ms).or(rules.size_bytes).is_none() {
+        return Vec::new();
+    }
+    let mut globs = dropped_globs(&old.retention.matching, &rules.matching);
+    globs.retain(|glob| !dropped_globs(&[(*glob).to_owned()], &new.immutable_tags).is_empty());
+    globs
+}
+
 /// Globs of tags that the list `old` selects and `new` may not. Errs towards naming a glob.
 pub fn dropped_globs<'a>(old: &'a [String], new: &'a [String]) -> Vec<&'a str> {
     let is_covered = |glob: &str, list: &[String]| {
@@ -193,6 +207,27 @@ mod tests {
         assert_eq!(weaker_policies(&after, 3), [""; 0]);
         after.replace("", PolicySettings { trash_ms: Some(7), ..PolicySettings::default() });
         assert_eq!(weaker_policies(&after, 3).len(), 1);
+    }
+
+    #[test]
+    fn dropping_a_matching_glob_ends_a_protection_if_retention_still_deletes_tags() {
+        let policies = |rules: &str, immutable: &str| {
+            let mut policies = Policies::default();
+            let retention = Some(crate::RetentionRules::parse(rules).unwrap());
+            let immutable_tags = Some(immutable.split_whitespace().map(str::to_owned).collect());
+            policies.replace("a", PolicySettings { retention, immutable_tags, ..PolicySettings::default() });
+            policies
+        };
+        let before = policies("last=5,matching=v*", "");
+        for (rules, immutable, lost) in [
+            ("last=6", "", 1),
+            ("size=1GB,matching=v1*", "", 1),
+            ("last=6,matching=*", "", 0),
+            ("last=6", "v*", 0),
+            ("untagged=7d", "", 0),
+        ] {
+            assert_eq!(lost_protections(&before, &policies(rules, immutable), 3).len(), lost, "{rules}");
+        }
     }
 
     #[test]

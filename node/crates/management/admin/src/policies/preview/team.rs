@@ -45,12 +45,12 @@ pub(super) fn preview(
     Ok(findings)
 }
 
-/// Compares the immutable tags and the scanning that are in effect, from all policies and gates together.
+/// Compares the immutable tags, retention and scanning that are in effect, from all policies and gates together.
 fn lost_protections(before: &View, after: &View, namespace: &str) -> Result<Vec<String>, Error> {
     let in_effect = |view: &View| -> Result<Policies, Error> {
-        let TeamSettings { immutable_tags, scan, .. } = team::effective(view, namespace)?;
-        let settings =
-            PolicySettings { immutable_tags: Some(immutable_tags), scan: Some(scan), ..PolicySettings::default() };
+        let TeamSettings { immutable_tags, retention, scan, .. } = team::effective(view, namespace)?;
+        let immutable_tags = Some(immutable_tags);
+        let settings = PolicySettings { immutable_tags, retention, scan: Some(scan), ..PolicySettings::default() };
         Ok(Policies { own: [(namespace.to_owned(), settings)].into(), ..Policies::default() })
     };
     Ok(policy::lost_protections(&in_effect(before)?, &in_effect(after)?, 0))
