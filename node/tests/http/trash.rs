@@ -40,6 +40,36 @@ async fn deletion_says_how_to_undo_it_and_how_to_free_the_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_of_a_repository_revives_a_withdrawn_signature_only_on_request() {
+    let fixture = Fixture::start().await;
+    let api = &fixture.operator;
+    let image = Image::new(1, &[100]);
+    let signature = format!("{}.sig", image.manifest.digest.replace(':', "-"));
+    api.0.push_image("app", "v1", &image).await.unwrap();
+    api.0.push_image("app", &signature, &Image::new(2, &[100])).await.unwrap();
+    let signature_path = format!("/images/{signature}");
+    let delete = async |path: &str| api.call(200, &format!("DELETE /repositories/app{path}"), Null).await;
+    let restore = async |status, body| api.call(status, "POST /trash/app/restore", body).await;
+
+    // The only deletion is the one that the caller means.
+    for path in [signature_path.as_str(), "/images/v1"] {
+        delete(path).await;
+        restore(200, json!({})).await;
+        assert_eq!(api.0.tags("app").await.unwrap(), [signature.as_str(), "v1"]);
+    }
+    delete(&signature_path).await;
+    delete("/images/v1").await;
+    restore(409, json!({})).await;
+    restore(200, json!({ "reference": "v1" })).await;
+    delete("").await;
+    restore(200, json!({})).await;
+    assert_eq!(api.0.tags("app").await.unwrap(), ["v1"]);
+    restore(200, json!({ "since": 0 })).await;
+    assert_eq!(api.0.tags("app").await.unwrap(), [signature.as_str(), "v1"]);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn default_period_is_no_stored_policy_and_no_minimum() {
     let fixture = Fixture::start().await;
     let api = &fixture.operator;

@@ -11,7 +11,7 @@ pub(crate) mod jobs;
 pub(crate) mod permanent;
 mod removal;
 pub(crate) mod restore;
-mod selection;
+pub(crate) mod selection;
 mod undo;
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ use super::{Error, View};
 use crate::apply::attached_tags::companion_subject;
 use crate::apply::trash::graph::Graph;
 use crate::apply::trash::restore::RestorePlan;
+use crate::apply::trash::selection::is_separate_attachment;
 use crate::apply::trash::{expired_items, jobs};
 use crate::level::{DEFAULT_TRASH_MS, Rules, SAFE_DEFAULTS_LEVEL, rules};
 use crate::outcome::Refusal;
@@ -183,6 +184,26 @@ impl View {
         let Some((key, _)) = self.rows.entries_descending(&prefix, None, 1)?.pop() else { return Ok(None) };
         let (inverted, _): (u64, Item) = super::parse_key(&key, prefix.len())?;
         Ok(Some(Revision(!inverted)))
+    }
+
+    /// The latest deletion at or after `since` that took a signature or another attachment without its image. This
+    /// reads every entry up to that one, so use `spawn_blocking`.
+    pub fn last_attachment_deletion(
+        &self,
+        repository: &RepositoryName,
+        since: Revision,
+    ) -> Result<Option<Revision>, Error> {
+        let graph = self.graph(repository);
+        let mut page = graph.timeline(since, None, PAGE_ROWS)?;
+        while let Some((deleted, last)) = page.last() {
+            for (deleted, item) in &page {
+                if is_separate_attachment(&graph, item)? {
+                    return Ok(Some(*deleted));
+                }
+            }
+            page = graph.timeline(since, Some(last.timeline_key(repository, *deleted)), PAGE_ROWS)?;
+        }
+        Ok(None)
     }
 
     /// The most recent deletion in a repository's trash.

@@ -63,6 +63,10 @@ impl Mutation<TrashOperation> for TrashRequest {
             // A missing repository must look like a hidden one.
             context.existing_repository(&self.repository)?;
         }
+        if matches!(self.scope, Scope::Restore { reference: None, since: None, .. }) {
+            let repository = target.repository.clone();
+            context.blocking(move |context| check_attachments(context, &repository)).await?;
+        }
         let changes = match &self.scope {
             Scope::Restore { reference: Some(_), since: Some(_), .. } => {
                 let message = "--since applies only to whole repositories";
@@ -117,6 +121,27 @@ impl TrashRequest {
         // A tag that moves before the commit names another image.
         Ok(if context.consent.is_some() { plan.pinned() } else { plan })
     }
+}
+
+/// Without `--since`, a repository's restore undoes several deletions. One of them may have withdrawn a signature.
+fn check_attachments(context: &Context, repository: &RepositoryName) -> Result<(), Error> {
+    let view = context.view();
+    if !context.visibility().includes(repository) {
+        return Ok(());
+    }
+    let whole = view.trash_usage(repository)?.repository_deleted;
+    let visible = context.visibility().trash_start(view, repository)?;
+    let since = whole.map(|deleted| Revision(deleted.0 + 1)).max(visible).unwrap_or_default();
+    let Some(Revision(deleted)) = view.last_attachment_deletion(repository, since)? else { return Ok(()) };
+    if view.first_deletion(repository)? == view.last_deletion(repository)?.map(|last| last.revision) {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot restore repository {repository}: that would also bring back a signature or another attachment, which \
+         was deleted by itself at revision {deleted}"
+    );
+    let hint = "restore each image by its tag or digest, or name the first revision to undo with --since";
+    Err(Error::precondition(message, hint))
 }
 
 /// Limits a restore or purge to the deletions that the caller may see.

@@ -7,6 +7,7 @@ use domain::reference::is_referrers_list;
 use domain::{Digest, Revision, Tag};
 
 use super::graph::{Graph, Node};
+use crate::apply::attached_tags::companion_subject;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::table::Error;
 use crate::table::read::ReadState;
@@ -38,6 +39,20 @@ impl Step {
     fn continues(&self, other: &Step) -> bool {
         self.actor == other.actor && !self.is_whole && !other.is_whole
     }
+}
+
+/// True for a trashed referrer or companion tag that restoring its image would leave in the trash.
+pub(crate) fn is_separate_attachment(graph: &Graph<'_, impl ReadState>, item: &Item) -> Result<bool, Error> {
+    let subject = match &item.tag {
+        Some(tag) => companion_subject(tag).filter(|subject| *subject != item.digest),
+        None => graph.node(&item.digest)?.and_then(|node| node.row.subject),
+    };
+    let Some(subject) = subject else { return Ok(false) };
+    if !graph.is_trashed(&subject)? {
+        return graph.is_live(&subject);
+    }
+    let selection = Selection::new(graph, &Item::manifest(&subject), Revision(0))?;
+    Ok(!selection.includes_attachment(graph, &subject, item)?)
 }
 
 pub(super) enum Selection {
