@@ -218,7 +218,7 @@ mod tests {
         with_witness.regions[2].witness = true;
         let note = durability_note(&received(with_witness.clone())).unwrap();
         assert!(note.starts_with("pushes survive the loss of p or t"));
-        stop(&mut with_witness, "t");
+        stop(&mut with_witness, "w");
         assert_eq!(durability_note(&received(with_witness)), None);
         assert!(durability_note(&received(response("p: p*; t: t*"))).unwrap().ends_with("p and t also need both"));
         assert_eq!(durability_note(&received(response("p: p1* p2* p3*"))), None);
