@@ -119,7 +119,7 @@ async fn pushing_again_with_crane_or_skopeo_repairs_an_index() {
         let mut cluster = Cluster::start(1, Options::default()).await;
         let to = format!("{}/{APP}:v1", cluster.regions[0].http);
         let repair = async |cluster: &Cluster, advice: String| {
-            assert!(advice.contains("push each image again"), "{advice}");
+            assert!(advice.to_lowercase().contains("push each image again"), "{advice}");
             client.copy(&from, &to).await;
             assert_repaired(cluster, &image).await;
         };
