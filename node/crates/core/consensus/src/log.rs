@@ -179,8 +179,8 @@ impl LogStore {
     }
 }
 
-/// Where a log ends after a purge. Log ids compare by term first, so an uncommitted tail of a higher term is greater than
-/// a snapshot's id even if it is shorter. openraft does not truncate such a tail before it purges.
+/// Where a log ends after a purge. Log ids compare by term first, so an uncommitted tail of a higher term is greater
+/// than a snapshot's id even if it is shorter. openraft does not truncate such a tail before it purges.
 fn last_after_purge(last: Option<LogId>, purged: Option<LogId>) -> Option<LogId> {
     let index = |id: Option<LogId>| id.map(|id| id.index);
     if last > purged && index(last) > index(purged) { last } else { purged }

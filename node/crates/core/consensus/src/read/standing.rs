@@ -17,6 +17,8 @@ const CONTACT_WAIT: Duration = Duration::from_secs(5);
 const LAG_MAX: Duration = Duration::from_secs(2);
 /// A node that was away may need a snapshot. The log stands still while that is built and verified.
 const SNAPSHOT_WAIT: Duration = Duration::from_mins(1);
+/// A pause expires pings and breaks connections, so healthy peers can seem silent for this many ping timeouts.
+const THAW_PINGS: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
@@ -48,6 +50,8 @@ struct Doubt {
     was_away: bool,
     /// When the process started or resumed.
     woke_at: Option<Instant>,
+    /// When the process resumed, if it had a quorum before the pause.
+    thawed_at: Option<Instant>,
     /// When the node last regained the quorum, or got a read index that it has yet to apply.
     reached_leader_at: Option<Instant>,
 }
@@ -74,7 +78,7 @@ impl Tracker {
             timing,
             facts: Facts { may_get_quorum: true, ..Facts::default() },
             observed_at: now,
-            doubt: Some(Doubt { was_away: true, woke_at: Some(now), reached_leader_at: None }),
+            doubt: Some(Doubt { was_away: true, woke_at: Some(now), ..Doubt::default() }),
             epoch: 0,
             awaited: None,
         }
@@ -104,7 +108,10 @@ impl Tracker {
 
     pub(super) fn observe(&mut self, facts: Facts, timing: Timing, now: Instant) {
         if self.was_paused(now) {
-            self.interrupt().woke_at = Some(now);
+            let had_quorum = self.facts.has_quorum;
+            let doubt = self.interrupt();
+            doubt.woke_at = Some(now);
+            doubt.thawed_at = had_quorum.then_some(now).or(doubt.thawed_at);
         }
         match (self.facts.has_quorum, facts.has_quorum) {
             (false, true) => self.interrupt().reached_leader_at = Some(now),
@@ -155,6 +162,9 @@ impl Tracker {
     }
 
     fn is_expected_to_end(&self, doubt: Doubt, now: Instant) -> bool {
+        if doubt.thawed_at.is_some_and(|at| now - at < self.timing.ping_timeout() * THAW_PINGS) {
+            return true;
+        }
         let Facts { may_get_quorum, is_unable_to_apply, link, .. } = self.facts;
         let is_recent = |at: Instant| now - at < self.timing.leader_timeout() + CONTACT_WAIT;
         let is_stalled = if doubt.was_away { link.log_wait >= SNAPSHOT_WAIT } else { link.is_log_stalled() };

@@ -92,6 +92,17 @@ fn pause_voids_an_earlier_read_index() {
 }
 
 #[test]
+fn thawed_node_waits_until_its_pings_can_be_trusted() {
+    let mut node = Node::current();
+    node.now += Duration::from_secs(30);
+    assert_eq!(node.run(Facts::default(), 20), CatchingUp);
+    assert_eq!(node.run(without_leader(), 20), CatchingUp, "a peer answers again");
+    assert_eq!(node.run(Facts::default(), 1), Stale);
+    node.now += Duration::from_secs(30);
+    assert_eq!(node.run(Facts::default(), 1), Stale, "it was already cut off");
+}
+
+#[test]
 fn slow_log_puts_the_state_in_doubt_without_any_read() {
     let mut node = Node::current();
     for applied in 0..100 {
