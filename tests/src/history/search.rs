@@ -13,7 +13,7 @@ use super::model::ManifestCatalog;
 use super::replay::{ReplayResult, Violation, replay};
 
 /// Maximum number of orders to replay.
-const TRIES_MAX: usize = 12_000;
+const TRIES_MAX: usize = 30_000;
 
 /// The unknown writes that are assumed to have been applied: for each revision, their event indexes in order.
 pub(super) type AssumedWrites = BTreeMap<u64, Vec<usize>>;
