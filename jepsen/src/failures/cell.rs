@@ -7,6 +7,7 @@ use futures_util::future::{select_ok, try_join_all};
 use serde_json::Value;
 use tests::image::Image;
 use tests::operator::Operator;
+use tests::process::Process;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::clients::{Clients, PULLS, PUSHES};
@@ -63,17 +64,21 @@ impl Checks<'_> {
     async fn run(&self, first: &Image) -> Result<Duration, String> {
         let active = ActiveFailure::begin(self.regions, self.failure).await?;
         let during_failure = async {
-            let pause = self.await_first_push().await?;
+            let pause = self.await_first_push("first").await?;
             active.bring_back(first).await?;
             tool::until(WAIT_TIMEOUT, || self.check_readiness()).await?;
             self.check_service().await?;
             tool::until(WAIT_TIMEOUT, || self.check_status()).await?;
+            if self.failure == Failure::Frozen {
+                self.thaw_for_a_while(&active).await?;
+            }
             Ok::<_, String>(pause)
         };
         let pause = self.with_readers(during_failure).await?;
         let image = self.push_and_lose_origin().await?;
         active.repair().await?;
-        self.with_readers(self.check_survival(&image)).await?;
+        // There may be no quorum now, so stale answers are allowed.
+        self.check_survival(&image).await?;
         Ok(pause)
     }
 
@@ -84,18 +89,28 @@ impl Checks<'_> {
         }
     }
 
+    /// The readers check the answers of the node when it wakes up.
+    async fn thaw_for_a_while(&self, active: &ActiveFailure<'_>) -> Result<(), String> {
+        let image = self.new_image(5000);
+        self.push(ORIGIN, "thaw", &image).await?;
+        active.signal(Process::resume).await;
+        tool::until(WAIT_TIMEOUT, || self.pull(VICTIM, "thaw", &image)).await?;
+        active.signal(Process::pause).await;
+        self.await_first_push("frozen-again").await.map(drop)
+    }
+
     fn new_image(&self, layer_bytes: u64) -> Image {
         self.images.set(self.images.get() + 1);
         Image::new(self.images.get(), &[layer_bytes, 5000])
     }
 
     /// A new client starts every second, so that one that hangs does not hide the recovery.
-    async fn await_first_push(&self) -> Result<Duration, String> {
+    async fn await_first_push(&self, name: &str) -> Result<Duration, String> {
         let started = Instant::now();
         let push = |attempt: u32| {
             Box::pin(async move {
                 sleep_until(started + Duration::from_secs(attempt.into())).await;
-                self.push(ORIGIN, &format!("first-{attempt}"), &self.new_image(5000)).await
+                self.push(ORIGIN, &format!("{name}-{attempt}"), &self.new_image(5000)).await
             })
         };
         select_ok((0..FIRST_PUSH_ATTEMPTS).map(push))

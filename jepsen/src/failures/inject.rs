@@ -81,6 +81,10 @@ impl<'a> ActiveFailure<'a> {
         }
     }
 
+    pub(super) async fn signal(&self, send: fn(&Process)) {
+        self.regions.member(VICTIM).node.lock().await.process.iter().for_each(send);
+    }
+
     async fn write_tags(&self, image: &Image) -> Result<(), String> {
         let registry = &self.regions.registry(ORIGIN);
         let write = |number| async move {

@@ -412,7 +412,7 @@ async fn commands_say_what_changes_in_dns() {
         "{page}"
     );
     errors("grant * pull,push team --tags v* --yes");
-    assert!(errors("grant * pull,push team --yes").contains("tags: v* -> not set"));
+    assert!(errors("grant * pull,push team --clear tags --yes").contains("tags: v* -> not set"));
 
     cli(&cluster, 0, &["dns", "map", "tokyo", "10.81.0.0/16"]);
     cli(&cluster, 0, &["cordon", "tokyo"]);
