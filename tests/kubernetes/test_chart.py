@@ -190,7 +190,9 @@ class Templates(unittest.TestCase):
             for kind, given in (("StatefulSet", values), ("Job", values | maintenance)):
                 [old] = objects(given, kind, previous_chart())
                 [new] = objects(given, kind)
-                self.assertEqual(new["spec"], old["spec"])
+                # Only the readiness probe has a new path.
+                expected = json.loads(json.dumps(old["spec"]).replace('"/readyz"', '"/readyz/region"'))
+                self.assertEqual(new["spec"], expected)
 
     def test_shared_secret_lets_any_pod_create_the_cluster_unless_there_are_peers(self) -> None:
         for bootstrap, modes in [

@@ -12,8 +12,8 @@ use crate::release::{NEWEST, read_json};
 
 /// Ends the expansion of recursive schemas.
 const REFERENCES_MAX: usize = 8;
-/// The release answers this only in a cluster below format level 12, which takes no writes in this build.
-const RETIRED_VALUE: &str = "read_lease properties state enum \"unsupported\"";
+/// The ends of statements that no longer hold. The changelog lists both.
+const RETIRED: [&str; 2] = ["read_lease properties state enum \"unsupported\"", "skip_backfill default false"];
 
 /// Collects one line for each statement below `value`, with references expanded.
 fn collect(document: &Value, value: &Value, path: &str, references: usize, lines: &mut BTreeSet<String>) {
@@ -62,6 +62,12 @@ fn allows_more(line: &str, after: &BTreeSet<String>) -> bool {
     after.iter().filter_map(|new| parse(new)).any(|(other, higher)| other == field && higher > limit)
 }
 
+/// True if `line` requires a field of an object that `before` does not have, and that no old caller therefore sends.
+fn is_inside_new_field(line: &str, before: &BTreeSet<String>) -> bool {
+    let Some((object, _)) = line.rsplit_once(" required ") else { return false };
+    object.contains(" properties ") && !before.iter().any(|old| old.starts_with(&format!("{object} ")))
+}
+
 /// What an operation no longer offers, or newly demands.
 fn breaks(old: &Value, new: &Value) -> Vec<String> {
     let is_demand = |line: &&String| {
@@ -80,7 +86,8 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
             };
             let removed = before.difference(&after).filter(|line| !is_relaxed(line));
             found.extend(removed.map(|line| format!("- {line}")));
-            found.extend(after.difference(&before).filter(is_demand).map(|line| format!("+ {line}")));
+            let demands = after.difference(&before).filter(is_demand);
+            found.extend(demands.filter(|line| !is_inside_new_field(line, &before)).map(|line| format!("+ {line}")));
         }
     }
     found
@@ -96,7 +103,7 @@ async fn released_operations_and_schemas_are_kept() {
     let response = cluster.at(0).send(HttpRequest::new(Method::GET, "/api/v1/openapi.json")).await.unwrap();
     let current: Value = serde_json::from_slice(&response.body).unwrap();
     let mut found = breaks(&released(), &current);
-    found.retain(|line| !line.ends_with(RETIRED_VALUE));
+    found.retain(|line| !RETIRED.iter().any(|retired| line.ends_with(retired)));
     assert!(found.is_empty(), "{found:#?}");
 }
 

@@ -216,18 +216,17 @@ cases! {
 
     async fn upload_resumes_after_disconnect(env) {
         let (repository, content) = (env.repository(), env.bytes(600_000));
-        let location = env.start_upload(&repository).await;
-        // If the connection closed before any bytes arrived, the session is still empty, so try again.
-        let received = wait::until("an interrupted PATCH to store some bytes", tests::cluster::WAIT_TIMEOUT, || async {
+        // If the connection closed before any bytes arrived, the session is still empty, so try again. Each attempt has
+        // its own session, because a late PATCH without a range would append to the next one.
+        let (location, received) = wait::until("an interrupted PATCH to store bytes", tests::cluster::WAIT_TIMEOUT, || async {
+            let location = env.start_upload(&repository).await;
             send_interrupted_patch(&env, &location, content.slice(..400_000)).await;
-            // Let the server notice the disconnect before retrying, because a PATCH without a range appends at the
-            // current offset.
             let started = tokio::time::Instant::now();
             while started.elapsed() < std::time::Duration::from_secs(5) {
                 let response = env.get(&location).await.is(204);
                 let last: usize = response.header("range").trim_start_matches("0-").parse().expect("a range");
                 if last > 0 {
-                    return Ok(last + 1);
+                    return Ok((location, last + 1));
                 }
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }

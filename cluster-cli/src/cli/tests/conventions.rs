@@ -155,7 +155,12 @@ fn every_name_can_be_pasted() {
 fn no_change_has_the_name_of_a_query() {
     for (path, command) in commands() {
         let is_change = command.get_arguments().any(|arg| matches!(arg.get_long(), Some("dry-run" | "yes")));
-        let has_names = command.get_arguments().any(crate::cli::references::takes_name);
+        // `events --keep` is a change, but it takes none of the names that filter the events.
+        let is_filter = |arg: &clap::Arg| {
+            let keep = command.get_arguments().find(|arg| arg.get_long() == Some("keep"));
+            keep.is_some_and(|keep| command.get_arg_conflicts_with(keep).contains(&arg))
+        };
+        let has_names = command.get_arguments().any(|arg| crate::cli::references::takes_name(arg) && !is_filter(arg));
         assert!(!(is_change && has_names && QUERIES.contains(&command.get_name())), "{path}");
     }
 }

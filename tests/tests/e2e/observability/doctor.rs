@@ -81,8 +81,8 @@ async fn printed_commands_form_a_healthy_cluster() {
     restart(&mut cluster, 1, &[]).await;
     let init = cli(&cluster, &format!("init --region paris --node {}", cluster.regions[0].peer)).await;
     let token = cli(&cluster, &format!("{} --node {}", init.next_command(), cluster.regions[1].peer)).await;
-    assert!(token.next_command().ends_with(&format!("--token {}", token.stdout.trim())), "{}", token.stdout);
-    cli(&cluster, token.next_command()).await.assert(0, "region-2 is ready");
+    assert!(token.next_command().ends_with("--token TOKEN"), "{}", token.stderr);
+    cli(&cluster, &token.next_command().replace("TOKEN", token.stdout.trim())).await.assert(0, "region-2 is ready");
     let report = cli(&cluster, &format!("doctor --endpoint {}", cluster.regions[0].peer)).await;
     ["paris -> region-2  clock", "region-2 -> paris  clock"].iter().for_each(|row| report.assert(0, row));
     if !test_support::skip::skip_if_portable("the fallback has no TCP statistics") {

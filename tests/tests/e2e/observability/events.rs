@@ -181,7 +181,8 @@ async fn region_ready_is_accurate_after_partition_snapshot_and_wipe() {
         ready.lock().expect("not poisoned").insert(number);
         Reaction::Respond(200)
     });
-    operator.run(&format!("webhook create deploy {}/ --region tokyo --kind region-ready", receiver.url)).await;
+    let filters = "--region tokyo --kind region-ready --skip-backfill false";
+    operator.run(&format!("webhook create deploy {}/ {filters}", receiver.url)).await;
     let all_ready = async |expected: usize| {
         let poll = || async {
             let ready_count = ready.lock().expect("not poisoned").len();

@@ -157,7 +157,7 @@ async fn reads_are_routed_by_the_latest_upstream_settings(cluster: &Cluster, far
     let mirrored = read(far, Method::GET, &format!("{TAG}?ns=hub")).await;
     assert_eq!(mirrored.header("docker-content-digest"), remote.manifest.digest, "the local `app` is another image");
     for path in ["/v2/hub/app/manifests/v1", "/v2/hub/app/tags/list"] {
-        for (filter, status) in [(" --exclude app", 404), ("", 200)] {
+        for (filter, status) in [(" --exclude app", 404), (" --clear exclude --yes", 200)] {
             operator.run(&format!("{add}{filter}")).await;
             assert_eq!(read(far, Method::GET, path).await.status, status, "{path} after `{filter}`");
         }

@@ -1,10 +1,10 @@
 //! Generates commands for team robots, groups and policies, descriptions, refused pushes and disabled users.
 
 use super::{CommandGenerator, TAGS};
-use crate::apply::tests::access::{grant, password_user, robot};
+use crate::apply::tests::access::{grant, password_user};
 use crate::apply::tests::fixture::repo;
 use crate::apply::tests::teams::{ISSUER, PASSWORD_HASH, ci_identity, remove};
-use crate::command::{Command, TeamChange};
+use crate::command::{AuthChange, Command, SetPrincipal, TeamChange};
 use crate::rows::{RefusedPush, Retention, TeamPolicy};
 
 /// A user who is often an admin of `team`.
@@ -18,7 +18,11 @@ impl CommandGenerator {
         match self.rng.below(16) {
             0 => password_user(LEAD),
             1 => grant("team", LEAD, "admin", &[]),
-            2 => robot(&format!("{namespace}/ci")),
+            2 => Command::Auth(AuthChange::SetPrincipal(SetPrincipal {
+                name: format!("{namespace}/ci"),
+                credential: Some(format!("sha256:{:02}", self.rng.below(50))),
+                ..SetPrincipal::default()
+            })),
             3 => ci_identity(&format!("{namespace}/ci")),
             4 => remove(ACCOUNTS[self.rng.below(4)]),
             5 => grant(namespace, ["team/ci", "@team/devs"][self.rng.below(2)], "pull,push", &[]),
