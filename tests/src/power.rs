@@ -44,6 +44,13 @@ impl Disk {
         run(Command::new("perl").args(["-e", SHUTDOWN_SCRIPT]).arg(&self.mount_point))
     }
 
+    /// Fails while another mount namespace still has the file system. Mounting the image would then reuse it.
+    pub fn check_detached(&self) -> Result<(), String> {
+        let devices = Command::new("losetup").arg("--associated").arg(&self.image).output();
+        let devices = devices.map_err(|error| format!("losetup: {error}"))?.stdout;
+        if devices.is_empty() { Ok(()) } else { Err(format!("still in use: {}", String::from_utf8_lossy(&devices))) }
+    }
+
     /// Fails if any file is still open.
     pub fn unmount(&self) -> Result<(), String> {
         run(Command::new("umount").arg(&self.mount_point))
