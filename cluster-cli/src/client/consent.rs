@@ -90,7 +90,7 @@ fn obtain_after(risks: &[Risk], show_plan: impl FnOnce()) -> Result<bool, Failur
     show_plan();
     warn(open.iter().map(|risk| &risk.text));
     let effect = risk::describe(open.iter().copied());
-    // The question goes to standard error, so nobody would see it elsewhere.
+    // The prompt goes to standard error, so the user sees it only if that is a terminal.
     if !stdin().is_terminal() || !stderr().is_terminal() {
         let message = format!("this change {effect}, and there is no terminal to confirm it; it was not made");
         return Err(Failure::usage(message, "if that is what you want, run the command again with --yes"));

@@ -320,7 +320,7 @@ async fn image_that_only_the_target_has_is_replaced_only_with_consent() {
     setup.operator().run("mirror status team --wait").await;
     setup.assert_pullable("team/app", "prod", &next).await;
 
-    // The consent has ended, and a sync that nobody was asked about keeps what it finds.
+    // The consent has ended, and a sync without consent keeps what it finds.
     setup.target.push_image("team/app", "prod", &theirs).await;
     setup.operator().run("mirror sync team").await;
     await_failure().await;

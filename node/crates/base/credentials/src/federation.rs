@@ -35,7 +35,7 @@ const PUBLIC_ISSUERS: [(&str, &[&str]); 3] = [
     ("https://accounts.google.com", &["sub", "email", "hd"]),
 ];
 
-/// If a stranger's token from `issuer` could have all `required` claims, returns the claims that would prevent that.
+/// If any user of `issuer` could get a token with all `required` claims, returns the claims that would prevent that.
 pub fn missing_customer_claims<'a>(
     issuer: &str,
     required: impl IntoIterator<Item = &'a String>,

@@ -200,7 +200,7 @@ impl Claims {
         !self.contains(name) && (is_listed || (name == "groups" && self.has_value("hasgroups", "true")))
     }
 
-    /// True if the issuer says that the user has entered this claim, and that nobody has checked it.
+    /// True if the issuer says that the user has entered this claim, and that it is unverified.
     pub fn is_unverified(&self, name: &str) -> bool {
         matches!(name, "email" | "phone_number") && self.has_value(&format!("{name}_verified"), "false")
     }

@@ -102,7 +102,7 @@ struct Wait {
     needs_limited_regions: bool,
     /// The pending blobs that each stand-in should hold. A node that is no longer needed stays, with none.
     handoffs: BTreeMap<NodeId, Vec<Digest>>,
-    /// Since when a pending blob has had too few regions with room for it.
+    /// Since when a pending blob has had too few regions with space for it.
     full_since: Option<Instant>,
     /// `None` once the client has been sent a retryable error. The wait then only maintains the blobs' priority.
     done: Option<oneshot::Sender<DurabilityStatus>>,
@@ -136,8 +136,8 @@ impl Wait {
                 self.handoffs.entry(*node).or_default().push(*digest);
             }
         }
-        let lacks_room = self.pending.iter().any(|digest| shortfall.without_room.contains(digest));
-        self.full_since = lacks_room.then(|| self.full_since.unwrap_or(now));
+        let lacks_space = self.pending.iter().any(|digest| shortfall.without_space.contains(digest));
+        self.full_since = lacks_space.then(|| self.full_since.unwrap_or(now));
         let is_full = self.full_since.is_some_and(|since| now >= since + FULL_WAIT_MAX);
         // Each new stand-in gets the full time.
         let work = self.pending.len() + self.handoffs.len();

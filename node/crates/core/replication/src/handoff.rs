@@ -169,7 +169,7 @@ fn plan_page(
     let mut candidates = BTreeMap::new();
     for row in &page {
         let holders = view.holders(&row.digest)?;
-        // A stand-in has no room for a whole backfill, whose rows are newer than the replicas.
+        // A stand-in has no space for a whole backfill, whose rows are newer than the replicas.
         let is_backfill = !is_ready && holders.iter().any(|holder| holder.since_ms < row.since_ms);
         let mut holders = Vec::from_iter(holders.iter().map(|holder| holder.member));
         holders.retain(|member| obstacles.keeps_replicas(*member));

@@ -31,7 +31,7 @@ pub(crate) mod sketches;
 #[cfg(test)]
 mod tests;
 
-/// Uploads from other members that are staged at once, in slots that only those get for which a client waits.
+/// The number of staging slots that are reserved for uploads from other members for which a client waits.
 const AWAITED_UPLOADS_MAX: usize = 256;
 /// Further slots, which any upload can take. The blobs beyond these are fetched after they are recorded.
 const BACKGROUND_UPLOADS_MAX: usize = 128;

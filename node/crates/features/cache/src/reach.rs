@@ -18,7 +18,7 @@ impl Reach {
         !self.remote.username.is_empty() || !self.remote.credential_helper.is_empty()
     }
 
-    /// True if it logs in as somebody else, or somewhere else, than `before`.
+    /// True if its account or its address differs from that of `before`.
     pub fn has_new_login(&self, before: Option<&Reach>) -> bool {
         let is_same = |old: &RemoteSummary| {
             (&old.username, &old.credential_helper) == (&self.remote.username, &self.remote.credential_helper)
@@ -27,7 +27,7 @@ impl Reach {
         self.has_login() && !before.is_some_and(|before| is_same(&before.remote))
     }
 
-    /// True if it would serve all that its login can read, although nobody has said so. An upstream that an earlier
+    /// True if it would serve all that its login can read, without an explicit pattern. An upstream that an earlier
     /// release has stored like that can still be changed in other ways.
     pub(crate) fn lacks_include(&self, before: Option<&Reach>) -> bool {
         let had_include = before.is_some_and(|before| !before.settings.allow.is_empty());

@@ -60,12 +60,12 @@ pub(crate) struct Authenticator {
     pub(crate) realm: Option<Url>,
     pub(crate) login: LoginSource,
     tokens: Mutex<HashMap<String, TokenSlot>>,
-    pub(crate) standing: Mutex<Standing>,
+    pub(crate) login_status: Mutex<LoginStatus>,
 }
 
 /// What the registry last said about the login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum LoginStatus {
     Accepted,
     /// A request was denied, and nothing shows whether the login is the cause.
     Doubtful,
@@ -74,7 +74,7 @@ pub(crate) enum Standing {
 
 impl Authenticator {
     pub(crate) fn new(root: Url, realm: Option<Url>, login: LoginSource) -> Authenticator {
-        Authenticator { root, realm, login, tokens: Mutex::default(), standing: Mutex::new(Standing::Accepted) }
+        Authenticator { root, realm, login, tokens: Mutex::default(), login_status: Mutex::new(LoginStatus::Accepted) }
     }
 
     /// Makes the next request for `scope` present the login.
@@ -145,7 +145,7 @@ impl Authenticator {
                 let scopes = Vec::from_iter(scope.split_whitespace().chain(added));
                 let result = self.fetch_or_explain(transport, &realm, service, &scopes).await;
                 if result.is_ok() {
-                    *self.standing.lock() = Standing::Accepted;
+                    *self.login_status.lock() = LoginStatus::Accepted;
                 }
                 *slot = Some(TokenRequest { answered_at: clock::now(), added_scopes, result: result.clone() });
                 result?

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tls::Url;
 
-use crate::auth::{Authenticator, Standing};
+use crate::auth::{Authenticator, LoginStatus};
 use crate::endpoint::{Endpoint, NodeSettings, Secrets};
 use crate::error::{Denial, Error, ErrorKind};
 use crate::login::LoginSource;
@@ -195,7 +195,7 @@ impl Client {
         if !is_denied || self.0.auth.login.is_anonymous() {
             return Err(error);
         }
-        *self.0.auth.standing.lock() = Standing::Rejected;
+        *self.0.auth.login_status.lock() = LoginStatus::Rejected;
         Err(Error { denial: Denial::Login, ..error })
     }
 
@@ -205,18 +205,18 @@ impl Client {
         *self.0.login_checked.lock() = Some(clock::now());
         self.0.auth.forget_token("");
         self.check_health().await?;
-        *self.0.auth.standing.lock() = Standing::Accepted;
+        *self.0.auth.login_status.lock() = LoginStatus::Accepted;
         Ok(())
     }
 
     /// True if the registry has rejected the login, and has not accepted it since.
     pub fn is_login_rejected(&self) -> bool {
-        *self.0.auth.standing.lock() == Standing::Rejected
+        *self.0.auth.login_status.lock() == LoginStatus::Rejected
     }
 
     /// True if only [`Client::check_login`] can explain a denial.
     pub fn is_login_doubtful(&self) -> bool {
-        *self.0.auth.standing.lock() == Standing::Doubtful
+        *self.0.auth.login_status.lock() == LoginStatus::Doubtful
     }
 
     /// True if the last check is `interval` ago. A doubt is resolved sooner.
@@ -273,10 +273,10 @@ impl Client {
         if error.kind != ErrorKind::Denied || self.0.auth.login.is_anonymous() {
             return;
         }
-        let mut standing = self.0.auth.standing.lock();
-        *standing = match (error.denial, *standing) {
-            (Denial::Login, _) => Standing::Rejected,
-            (Denial::Unexplained, Standing::Accepted) => Standing::Doubtful,
+        let mut status = self.0.auth.login_status.lock();
+        *status = match (error.denial, *status) {
+            (Denial::Login, _) => LoginStatus::Rejected,
+            (Denial::Unexplained, LoginStatus::Accepted) => LoginStatus::Doubtful,
             (_, unchanged) => unchanged,
         };
     }

@@ -10,7 +10,7 @@ use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use tls::Url;
 
-use crate::auth::{CATALOG_SCOPE, Standing};
+use crate::auth::{CATALOG_SCOPE, LoginStatus};
 use crate::client::{Client, Purpose, Shared, StaleReads};
 use crate::error::{Denial, Error, ErrorKind, Responder};
 use crate::parse::Challenge;
@@ -144,7 +144,7 @@ impl Client {
         if response.status.is_success() {
             // A token may be older than the rejection.
             if request.credential.is_some() && !request.has_token() {
-                *auth.standing.lock() = Standing::Accepted;
+                *auth.login_status.lock() = LoginStatus::Accepted;
             }
             return Ok(response);
         }

@@ -9,7 +9,7 @@ use state::View;
 use crate::local::service::Search;
 use crate::{Error, Services};
 
-/// Covers a search that is under way, and the two rounds of the next.
+/// Covers a running search, and the two rounds of the next.
 const SEARCH_WAIT: Duration = Duration::from_secs(10);
 
 /// Returns a linearizable view. Where no node is known to have a quorum it returns the local state, because a copy of

@@ -48,7 +48,7 @@ impl Recipients {
         Ok(Recipients(recipients.collect()))
     }
 
-    /// Nobody, unless one of the commands takes away access that the state `before` gives.
+    /// No member, unless one of the commands takes away access that the state `before` gives.
     pub fn of(commands: &[Command], before: &View) -> Result<Recipients, Error> {
         for command in commands {
             if rule::takes_access_away(command, before)? {

@@ -45,7 +45,7 @@ pub(super) async fn start(
     tasks.spawn(TaskKind::Raft, "quorum-monitor", raft_node.clone().monitor_quorum());
     tasks.spawn(TaskKind::Raft, "read-rounds", reader.clone().run_rounds(waiting));
     tasks.spawn(TaskKind::Raft, "read-probe", reader.clone().run_probe());
-    spawn_cancellable(&tasks, TaskKind::Raft, "standing", reader.clone().track_standing());
+    spawn_cancellable(&tasks, TaskKind::Raft, "standing", reader.clone().track_catch_up());
     let commits = raft_node.state_file.clone().run_commits(raft_node.log.free_space.clone(), tasks.clone());
     tasks.spawn(TaskKind::Raft, "state-commits", commits);
     spawn_cancellable(&tasks, TaskKind::Raft, "divergence-check", divergence::run(raft_node.clone()));

@@ -136,7 +136,7 @@ impl Reads {
         self.reader.is_far_behind()
     }
 
-    /// Call this before a decision that rests on the local state alone, such as a permission check. Returns at once
+    /// Call this before a decision that uses only the local state, such as a permission check. Returns at once
     /// unless the node [is catching up](Self::is_catching_up), and fails if that takes too long.
     #[boxed]
     pub async fn finish_catching_up(&self) -> Result<(), ReadError> {

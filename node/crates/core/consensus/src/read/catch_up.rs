@@ -1,4 +1,4 @@
-//! Keeps the node's [`Standing`] up to date, and makes reads wait while the node catches up.
+//! Keeps the node's [`CatchUpStatus`] up to date, and makes reads wait while the node catches up.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use futures_util::future::join;
 use runtime::clock::{self, Instant};
 use state::view::Freshness;
 
-use super::standing::{Facts, Standing, Tracker};
+use super::standing::{CatchUpStatus, Facts, Tracker};
 use super::{RETRY_PAUSE, Reader};
 use crate::model::{OwnMember, ReadError};
 use crate::network::connectivity::Peer;
@@ -16,22 +16,23 @@ const WAIT_MAX: Duration = Duration::from_secs(14);
 
 impl Reader {
     /// Does not rely on the background task, which may not have run yet after a pause or a heartbeat.
-    fn standing(&self) -> Standing {
-        let (standing, had_quorum, was_paused) = {
+    fn catch_up_status(&self) -> CatchUpStatus {
+        let (status, had_quorum, was_paused) = {
             let tracker = self.tracker.borrow();
-            (tracker.standing, tracker.has_quorum(), tracker.was_paused(clock::now()))
+            (tracker.status, tracker.has_quorum(), tracker.was_paused(clock::now()))
         };
-        let has_new_quorum = standing == Standing::Stale && !had_quorum && self.raft_node.quorum.lost_for().is_none();
+        let has_new_quorum =
+            status == CatchUpStatus::Stale && !had_quorum && self.raft_node.quorum.lost_for().is_none();
         if !was_paused && !has_new_quorum {
-            return standing;
+            return status;
         }
         self.observe();
-        self.tracker.borrow().standing
+        self.tracker.borrow().status
     }
 
     /// See [`crate::Reads::is_catching_up`].
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.standing() == Standing::CatchingUp
+        self.catch_up_status() == CatchUpStatus::CatchingUp
     }
 
     /// See [`crate::Reads::is_far_behind`].
@@ -41,9 +42,9 @@ impl Reader {
 
     pub(super) fn update(&self, change: impl FnOnce(&mut Tracker, Instant)) {
         self.tracker.send_if_modified(|tracker| {
-            let before = tracker.standing;
+            let before = tracker.status;
             change(tracker, clock::now());
-            tracker.standing != before
+            tracker.status != before
         });
     }
 
@@ -81,7 +82,7 @@ impl Reader {
     /// Waits until the node has caught up, or turns out to be stale.
     pub(super) async fn catch_up(&self) -> Result<Freshness, ReadError> {
         let mut changes = self.tracker.subscribe();
-        let turns_stale = async { drop(changes.wait_for(|tracker| tracker.standing == Standing::Stale).await) };
+        let turns_stale = async { drop(changes.wait_for(|tracker| tracker.status == CatchUpStatus::Stale).await) };
         tokio::select! {
             biased;
             result = self.confirm_within(WAIT_MAX, false) => result.map(|()| Freshness::Linearizable).map_err(|_| {
@@ -96,7 +97,7 @@ impl Reader {
     }
 
     /// Runs until it is dropped.
-    pub(crate) async fn track_standing(self) {
+    pub(crate) async fn track_catch_up(self) {
         join(self.keep_observing(), self.resolve_doubts()).await;
     }
 

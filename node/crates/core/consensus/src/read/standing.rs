@@ -15,13 +15,13 @@ use crate::model::{LeaderLink, Timing};
 const CONTACT_WAIT: Duration = Duration::from_secs(5);
 /// An entry of the leader's log that takes longer than this to be applied here puts the state in doubt.
 const LAG_MAX: Duration = Duration::from_secs(2);
-/// A node that was away may need a snapshot. The log stands still while that is built and verified.
+/// A node that was away may need a snapshot. The log does not advance while that is built and verified.
 const SNAPSHOT_WAIT: Duration = Duration::from_mins(1);
-/// A pause expires pings and breaks connections, so healthy peers can seem silent for this many ping timeouts.
+/// A pause expires pings and breaks connections, so healthy peers can seem unreachable for this many ping timeouts.
 const THAW_PINGS: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum CatchUpStatus {
     Current,
     /// Requests wait.
     CatchingUp,
@@ -34,7 +34,7 @@ pub(super) enum Standing {
 pub(super) struct Facts {
     pub(super) has_quorum: bool,
     pub(super) is_leader: bool,
-    /// A peer reports a quorum, or the peers that have not fallen silent could form one with this node.
+    /// A peer reports a quorum, or the peers that are still reachable could form one with this node.
     pub(super) may_get_quorum: bool,
     /// A fault of this node keeps it from applying the log.
     pub(super) is_unable_to_apply: bool,
@@ -58,7 +58,7 @@ struct Doubt {
 
 #[derive(Debug)]
 pub(super) struct Tracker {
-    pub(super) standing: Standing,
+    pub(super) status: CatchUpStatus,
     changed_at: Instant,
     timing: Timing,
     facts: Facts,
@@ -66,14 +66,14 @@ pub(super) struct Tracker {
     doubt: Option<Doubt>,
     /// Counts the interruptions of contact. A read index from before one proves nothing.
     epoch: u64,
-    /// An entry of the leader's log that is not applied yet, and when the node heard of it.
+    /// An entry of the leader's log that is not applied yet, and when the node learned of it.
     awaited: Option<(u64, Instant)>,
 }
 
 impl Tracker {
     pub(super) fn new(timing: Timing, now: Instant) -> Self {
         Tracker {
-            standing: Standing::CatchingUp,
+            status: CatchUpStatus::CatchingUp,
             changed_at: now,
             timing,
             facts: Facts { may_get_quorum: true, ..Facts::default() },
@@ -93,7 +93,7 @@ impl Tracker {
         self.facts.has_quorum
     }
 
-    /// True if the process has stood still for so long that the cluster may have gone on without it.
+    /// True if the process was paused for so long that the cluster may have continued without it.
     pub(super) fn was_paused(&self, now: Instant) -> bool {
         now - self.observed_at >= self.timing.election_max
     }
@@ -101,7 +101,7 @@ impl Tracker {
     /// False for the round trip that follows an election. A slow leader is not behind either, because no other node
     /// would have a newer state.
     pub(super) fn is_far_behind(&self, now: Instant) -> bool {
-        self.standing == Standing::CatchingUp
+        self.status == CatchUpStatus::CatchingUp
             && now - self.changed_at >= self.timing.ping_timeout()
             && self.doubt.is_some_and(|doubt| doubt.was_away || !self.facts.is_leader)
     }
@@ -151,12 +151,12 @@ impl Tracker {
     }
 
     fn decide(&mut self, now: Instant) {
-        let standing = match self.doubt {
-            None => Standing::Current,
-            Some(doubt) if self.is_expected_to_end(doubt, now) => Standing::CatchingUp,
-            Some(_) => Standing::Stale,
+        let status = match self.doubt {
+            None => CatchUpStatus::Current,
+            Some(doubt) if self.is_expected_to_end(doubt, now) => CatchUpStatus::CatchingUp,
+            Some(_) => CatchUpStatus::Stale,
         };
-        if std::mem::replace(&mut self.standing, standing) != standing {
+        if std::mem::replace(&mut self.status, status) != status {
             self.changed_at = now;
         }
     }

@@ -115,7 +115,7 @@ impl<'a> Outlook<'a> {
             is_unsatisfiable: !rule.is_attainable(),
             ..Shortfall::default()
         };
-        let does_size_matter = self.conditions.values().any(|condition| condition.store.room.is_some());
+        let does_size_matter = self.conditions.values().any(|condition| condition.store.usable_bytes.is_some());
         for digest in digests {
             if does_size_matter {
                 obstacles = self.obstacles(self.size_of(digest)?);
@@ -130,8 +130,8 @@ impl<'a> Outlook<'a> {
             if !stand_ins.is_empty() {
                 shortfall.stand_ins.insert(*digest, stand_ins);
             }
-            if requirement.allows_stand_ins && obstacles.lacks_room(&rule, &holders) {
-                shortfall.without_room.insert(*digest);
+            if requirement.allows_stand_ins && obstacles.lacks_space(&rule, &holders) {
+                shortfall.without_space.insert(*digest);
             }
         }
         Ok(shortfall)

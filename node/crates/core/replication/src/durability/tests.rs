@@ -103,11 +103,11 @@ fn response(is_extended: bool, received: impl Fn(u64) -> Option<u64>) -> Option<
     response_with(is_extended, received, |_| false)
 }
 
-/// Like [`response`]. `lacks_room` says at which seconds too few regions have room.
+/// Like [`response`]. `lacks_space` says at which seconds too few regions have space.
 fn response_with(
     is_extended: bool,
     received: impl Fn(u64) -> Option<u64>,
-    lacks_room: impl Fn(u64) -> bool,
+    lacks_space: impl Fn(u64) -> bool,
 ) -> Option<(u64, DurabilityStatus)> {
     let start = clock::now();
     let at = |second| start + Duration::from_secs(second);
@@ -130,8 +130,8 @@ fn response_with(
         let member = |bytes| MemberProgress { is_ready: true, bytes, missing: BTreeSet::from([digest]) };
         let members = received(second).map(member).into_iter().collect();
         let progress = ClusterProgress { requested: BTreeSet::from([digest]), members };
-        let without_room = BTreeSet::from_iter(lacks_room(second).then_some(digest));
-        wait.evaluate(&Shortfall { without_room, ..Shortfall::default() }, &progress, at(second));
+        let without_space = BTreeSet::from_iter(lacks_space(second).then_some(digest));
+        wait.evaluate(&Shortfall { without_space, ..Shortfall::default() }, &progress, at(second));
         Some((second, outcome.try_recv().ok()?))
     })
 }

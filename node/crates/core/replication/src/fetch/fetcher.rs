@@ -196,7 +196,7 @@ impl Fetcher {
         let space = blobs.space();
         let fault = blobs.disk_fault();
         // Until a blob has been refused, the store may still reclaim space for it.
-        let room = if space.free <= space.reserve || fault == Some(VolumeFault::Full) {
+        let usable_bytes = if space.free <= space.reserve || fault == Some(VolumeFault::Full) {
             Some(0)
         } else {
             self.unfit_blob().map(|_| space.headroom())
@@ -206,7 +206,7 @@ impl Fetcher {
             || blobs.bucket_read_error().is_some()
             || blobs.bucket_write_error().is_some()
             || self.store_watch.is_overdue(blobs.stored_part_bytes(), clock::now());
-        StoreCondition { is_failing, room }
+        StoreCondition { is_failing, usable_bytes }
     }
 
     /// Counts bytes received for a wanted blob.

@@ -14,7 +14,7 @@ pub(crate) struct StoreCondition {
     /// Its disk or bucket fails, or is stalled.
     pub(crate) is_failing: bool,
     /// Only blobs below this size fit. `None` unless the disk is full, or has refused a blob.
-    pub(crate) room: Option<u64>,
+    pub(crate) usable_bytes: Option<u64>,
 }
 
 /// What this node knows about a member. The default is a healthy one.
@@ -50,7 +50,7 @@ impl Condition {
     pub(crate) fn obstacle(&self, size: u64) -> Option<Obstacle> {
         let obstacles = [
             (self.down_for >= STAND_IN_AFTER, Obstacle::Down),
-            (self.store.room.is_some_and(|room| size >= room), Obstacle::Full),
+            (self.store.usable_bytes.is_some_and(|usable| size >= usable), Obstacle::Full),
             (self.store.is_failing, Obstacle::FailingStore),
             (self.idle_for >= STAND_IN_AFTER, Obstacle::Idle),
             (self.is_rebuilding, Obstacle::Rebuilding),
@@ -104,7 +104,7 @@ impl Obstacles {
     }
 
     /// True if a member is full, and the others that are running cannot meet `rule`. Waiting then does not help.
-    pub(crate) fn lacks_room(&self, rule: &Requirement, holders: &[MemberId]) -> bool {
+    pub(crate) fn lacks_space(&self, rule: &Requirement, holders: &[MemberId]) -> bool {
         let is_full = |member: MemberId| self.of(member) == Some(Obstacle::Full);
         let possible = rule.members().filter(|member| !is_full(*member) && self.of(*member) != Some(Obstacle::Down));
         rule.members().any(|member| is_full(member) && rule.gains_from(member, holders))

@@ -160,7 +160,7 @@ pub enum DurabilityStatus {
     Durable,
     /// The response is due while data is still arriving. The blobs keep their priority.
     Replicating,
-    /// Bytes have stopped arriving, too few regions exist or have room, or the deadline has passed.
+    /// Bytes have stopped arriving, too few regions exist or have space, or the deadline has passed.
     Stalled,
 }
 
@@ -178,7 +178,7 @@ pub(crate) struct Shortfall {
     /// The stand-ins to ask for each blob that needs any.
     pub(crate) stand_ins: BTreeMap<Digest, Vec<NodeId>>,
     /// The blobs that cannot become durable until a disk has more space.
-    pub(crate) without_room: BTreeSet<Digest>,
+    pub(crate) without_space: BTreeSet<Digest>,
 }
 
 /// The number of replicas recorded for this store.

@@ -107,7 +107,7 @@ pub(crate) fn encode_progress(requested: &[Digest], progress: &FetchProgress) ->
         lacking: indexes.collect(),
         arrived_bytes: progress.arrived,
         store_fails: progress.store.is_failing,
-        room_bytes: progress.store.room,
+        room_bytes: progress.store.usable_bytes,
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn decode_progress(requested: &[Digest], reply: wire::UrgeReply) -> R
         received,
         arrived,
         missing,
-        store: StoreCondition { is_failing: store_fails, room: room_bytes },
+        store: StoreCondition { is_failing: store_fails, usable_bytes: room_bytes },
     })
 }
 

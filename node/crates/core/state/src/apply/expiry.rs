@@ -41,7 +41,7 @@ impl ExpiryEvaluator {
         let windows = if all.is_empty() { Vec::new() } else { use_windows(state, repository.as_str())? };
         let mut rules = Vec::new();
         for expiry in all {
-            let Retention { last, pushed_ms, pulled_ms, .. } = expiry.floor;
+            let Retention { last, pushed_ms, pulled_ms, .. } = expiry.minimum_retention;
             let unused_ms = expiry.rule.age_ms.max(pulled_ms.unwrap_or(0));
             let retention = RetentionRow {
                 retention: Retention { last, pushed_ms, pulled_ms: Some(unused_ms), ..Retention::default() },
@@ -95,7 +95,9 @@ impl ExpiryEvaluator {
 
     /// True if another author's `untagged` rule decides when the tag's image is deleted.
     fn leaves_image(&self, tag: &Tag) -> bool {
-        self.rules.iter().any(|(expiry, _)| expiry.floor.untagged_ms.is_some() && expiry.rule.matches(tag.as_str()))
+        self.rules
+            .iter()
+            .any(|(expiry, _)| expiry.minimum_retention.untagged_ms.is_some() && expiry.rule.matches(tag.as_str()))
     }
 }
 

@@ -218,14 +218,17 @@ impl DeletionRules {
 
 /// The expiry rules of `layer`, which yield to the retention of the other authors among `layers`.
 fn effective_expiry(layer: &PolicyLayer, layers: &[PolicyLayer]) -> Vec<EffectiveExpiry> {
-    let mut floor = Retention::default();
+    let mut minimum_retention = Retention::default();
     let others = layers.iter().filter(|other| !other.has_same_author(layer));
     for retention in others.flat_map(|other| &other.settings.retention) {
-        floor.keep_at_least(retention);
+        minimum_retention.keep_at_least(retention);
     }
-    let with_floor =
-        |rule: &ExpiryRule| EffectiveExpiry { prefix: layer.prefix.clone(), rule: rule.clone(), floor: floor.clone() };
-    layer.settings.expire.iter().map(with_floor).collect()
+    let with_minimum = |rule: &ExpiryRule| EffectiveExpiry {
+        prefix: layer.prefix.clone(),
+        rule: rule.clone(),
+        minimum_retention: minimum_retention.clone(),
+    };
+    layer.settings.expire.iter().map(with_minimum).collect()
 }
 
 /// Lowers a value that is set.

@@ -24,5 +24,5 @@ pub struct EffectiveExpiry {
     pub prefix: String,
     pub rule: ExpiryRule,
     /// The counts and ages in the retention policies of other authors. The rule deletes nothing that they keep.
-    pub floor: Retention,
+    pub minimum_retention: Retention,
 }

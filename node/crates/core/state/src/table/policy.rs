@@ -119,7 +119,7 @@ pub(crate) trait ReadPolicies: ReadState {
         Ok(self.cache_of(name)?.is_some_and(|(_, row)| row.upstream.is_some() || row.is_purging))
     }
 
-    /// True if nobody has chosen a trash period for `name`, or turned its trash off. The default is no layer, so that
+    /// True if no policy sets a trash period for `name`, or turns its trash off. The default is no layer, so that
     /// any choice replaces it.
     fn has_default_trash(&self, name: &str) -> Result<bool, Error> {
         if !self.is_level_active(SAFE_DEFAULTS_LEVEL)? || self.nearest::<PeriodRow>(name, period_key)?.is_some() {

@@ -64,7 +64,7 @@ impl View {
         Ok(nearest.map(|(prefix, PeriodRow(period_ms))| (prefix, Some(period_ms))).unwrap_or_default())
     }
 
-    /// The period that applies where nobody has chosen one, except in caches. 0 until an upgrade has finished.
+    /// The period that applies where no policy sets one, except in caches. 0 until an upgrade has finished.
     pub fn default_trash_ms(&self) -> Result<u64, Error> {
         Ok(if self.rows.is_level_active(SAFE_DEFAULTS_LEVEL)? { DEFAULT_TRASH_MS } else { 0 })
     }

@@ -1,6 +1,6 @@
 //! Tests of when a node counts as current, catching up or stale.
 
-use super::Standing::{CatchingUp, Current, Stale};
+use super::CatchUpStatus::{CatchingUp, Current, Stale};
 use super::*;
 
 const STEP: Duration = Duration::from_millis(100);
@@ -32,33 +32,33 @@ impl Node {
         node
     }
 
-    fn run(&mut self, facts: Facts, steps: u32) -> Standing {
+    fn run(&mut self, facts: Facts, steps: u32) -> CatchUpStatus {
         for _ in 0..steps {
             self.now += STEP;
             self.tracker.observe(facts, Timing::LAN, self.now);
         }
-        self.tracker.standing
+        self.tracker.status
     }
 
     /// The leader keeps answering, and the node never applies its read index.
-    fn lag(&mut self, facts: Facts, seconds: u32) -> Standing {
+    fn lag(&mut self, facts: Facts, seconds: u32) -> CatchUpStatus {
         for _ in 0..seconds {
             self.tracker.record_lag(self.now);
             self.run(facts, 10);
         }
-        self.tracker.standing
+        self.tracker.status
     }
 
-    fn confirm(&mut self) -> Standing {
+    fn confirm(&mut self) -> CatchUpStatus {
         self.tracker.record_confirmation(self.tracker.epoch, self.now);
-        self.tracker.standing
+        self.tracker.status
     }
 }
 
 #[test]
 fn restarted_node_catches_up_from_the_first_moment_and_for_as_long_as_it_takes() {
     let mut node = Node::started();
-    assert_eq!(node.tracker.standing, CatchingUp);
+    assert_eq!(node.tracker.status, CatchingUp);
     assert_eq!(node.run(without_leader(), 30), CatchingUp);
     assert_eq!(node.lag(in_contact(), 600), CatchingUp);
     assert!(node.tracker.is_far_behind(node.now));
@@ -87,7 +87,7 @@ fn pause_voids_an_earlier_read_index() {
     node.now += Duration::from_secs(30);
     assert_eq!(node.run(in_contact(), 1), CatchingUp);
     node.tracker.record_confirmation(epoch, node.now);
-    assert_eq!(node.tracker.standing, CatchingUp);
+    assert_eq!(node.tracker.status, CatchingUp);
     assert_eq!(node.confirm(), Current);
 }
 

@@ -143,7 +143,7 @@ fn last_two_regions_swap_only_if_the_client_needs_both() {
 
 #[test]
 fn receivers_are_ranked_again_after_a_failure_but_not_for_jitter() {
-    // The nodes lie on a line, on which node 3 is between 1 and 2.
+    // The nodes are in a line, in which node 3 is between 1 and 2.
     let position = |node: NodeId| [0_u64, 100, 300, 200, 400][node.0 as usize];
     let distances = |from, to| Some(Duration::from_millis(position(from).abs_diff(position(to))));
     let Upload { mut chain, now, targets, mut candidates, .. } = upload(4, 2);

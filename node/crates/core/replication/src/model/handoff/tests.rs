@@ -6,16 +6,16 @@ use state::rows::{FailureDomains, MemberDomain, Placement};
 use super::*;
 
 const SIZE: u64 = 1000;
-const HEALTHY: StoreCondition = StoreCondition { is_failing: false, room: None };
+const HEALTHY: StoreCondition = StoreCondition { is_failing: false, usable_bytes: None };
 const ABLE: Condition =
     Condition { down_for: Duration::ZERO, idle_for: Duration::ZERO, store: HEALTHY, is_rebuilding: false };
 const DOWN: Condition = Condition { down_for: STAND_IN_AFTER, ..ABLE };
 const IDLE: Condition = Condition { idle_for: STAND_IN_AFTER, ..ABLE };
-const FULL: Condition = Condition { store: StoreCondition { room: Some(SIZE), ..HEALTHY }, ..ABLE };
+const FULL: Condition = Condition { store: StoreCondition { usable_bytes: Some(SIZE), ..HEALTHY }, ..ABLE };
 const FAILING: Condition = Condition { store: StoreCondition { is_failing: true, ..HEALTHY }, ..ABLE };
 const REBUILDING: Condition = Condition { is_rebuilding: true, ..ABLE };
 
-/// The stand-ins to ask, and whether room is lacking.
+/// The stand-ins to ask, and whether space is lacking.
 fn decide(conditions: &[(u32, Condition)], size: u64) -> (Vec<u32>, bool) {
     let member =
         |id| MemberDomain { region: RegionId(id), is_ready: true, is_staying: true, ..MemberDomain::default() };
@@ -25,7 +25,7 @@ fn decide(conditions: &[(u32, Condition)], size: u64) -> (Vec<u32>, bool) {
     let placement = Placement::Regions([RegionId(1), RegionId(2)].into());
     let rule = domains.with_stand_ins(Durability::Majority, &placement, None, &|id| obstacles.is_unable(id));
     let chosen = obstacles.choose_stand_ins(&rule, &[MemberId(1)], &[1, 2, 3, 4, 5].map(MemberId));
-    (chosen.iter().map(|member| member.0).collect(), obstacles.lacks_room(&rule, &[MemberId(1)]))
+    (chosen.iter().map(|member| member.0).collect(), obstacles.lacks_space(&rule, &[MemberId(1)]))
 }
 
 #[test]

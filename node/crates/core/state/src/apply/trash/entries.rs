@@ -34,7 +34,7 @@ impl ApplyContext<'_> {
         Ok(Deletion { revision: self.index, at_ms, actor, period_ms })
     }
 
-    /// True if nobody has chosen a period, and the command exists to free space: eviction, or an edge site's pruning.
+    /// True if no policy sets a period, and the command exists to free space: eviction, or an edge site's pruning.
     fn skips_default_trash(&self, repository: &RepositoryName) -> Result<bool, Error> {
         let frees_space = matches!(self.proposal.command, Command::Remote(_))
             || matches!(self.ingest(), Some(Ingest::Import { is_edge_site: true, .. }));

@@ -152,7 +152,7 @@ impl Selection {
             return Ok(true);
         }
         let Some(subject) = Step::of(graph, &Item::manifest(subject))? else { return Ok(false) };
-        // Rules delete the attachments of an image once it is gone, whoever deleted it.
+        // Rules delete the attachments of an image once it is gone, however it was deleted.
         Ok(step.revision == subject.revision
             || step.is_automatic && step.revision > subject.revision
             || step.continues(&subject) && step.revision > subject.revision.min(deletion.revision))

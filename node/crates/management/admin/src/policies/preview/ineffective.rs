@@ -49,7 +49,7 @@ fn expiry_limits(view: &View, prefix: &str, named: &[ExpiryRule]) -> Result<Vec<
         Vec::from_iter(pinned.map(|rule| {
             format!("`{rule}` does not delete tags that are immutable or that retention's `matching` keeps")
         }));
-    if rules.expiry.iter().any(|expiry| expiry.prefix == prefix && expiry.floor.can_expire()) {
+    if rules.expiry.iter().any(|expiry| expiry.prefix == prefix && expiry.minimum_retention.can_expire()) {
         found.push("expiry does not delete what the retention rules of operators or of another team keep".to_owned());
     }
     Ok(found)

@@ -1,4 +1,4 @@
-//! The trash period that applies where nobody has chosen one.
+//! The trash period that applies where no policy sets one.
 
 use super::*;
 use crate::command::{Inherit, RemoteChange, TeamChange};
