@@ -27,7 +27,7 @@ static HASH_PERMITS: Semaphore = Semaphore::const_new(2);
 pub struct ChangePassword {
     #[schemars(length(max = 1024))]
     pub current_password: String,
-    #[schemars(length(min = PASSWORD_CHARACTERS_MIN, max = PASSWORD_BYTES_MAX))]
+    #[schemars(length(min = PASSWORD_CHARACTERS_MIN, max = PASSWORD_BYTES_MAX), pattern(r"^[^\x00]*$"))]
     pub new_password: String,
 }
 

@@ -42,7 +42,7 @@ pub struct PutUser {
     #[schemars(pattern(USER.pattern))]
     pub user: String,
     /// Required for a new user. A different password ends the user's sessions. Absent keeps the current one.
-    #[schemars(length(min = PASSWORD_CHARACTERS_MIN, max = PASSWORD_BYTES_MAX))]
+    #[schemars(length(min = PASSWORD_CHARACTERS_MIN, max = PASSWORD_BYTES_MAX), pattern(r"^[^\x00]*$"))]
     pub password: Option<String>,
     /// All groups of the user. Absent keeps the current ones.
     #[schemars(length(max = 64), inner(pattern(NAME.pattern)))]
