@@ -3,6 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
+
+const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const DETACH_POLLS_MAX: usize = 1800;
 
 /// A Perl script that calls ext4's shutdown ioctl without flushing the journal. Like a power loss, it drops all
 /// unsynced writes.
@@ -36,6 +40,7 @@ impl Disk {
 
     /// Mounts the image.
     pub fn power_on(&self) -> Result<(), String> {
+        self.await_detached()?;
         run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mount_point))
     }
 
@@ -44,11 +49,17 @@ impl Disk {
         run(Command::new("perl").args(["-e", SHUTDOWN_SCRIPT]).arg(&self.mount_point))
     }
 
-    /// Fails while another mount namespace still has the file system. Mounting the image would then reuse it.
-    pub fn check_detached(&self) -> Result<(), String> {
-        let devices = Command::new("losetup").arg("--associated").arg(&self.image).output();
-        let devices = devices.map_err(|error| format!("losetup: {error}"))?.stdout;
-        if devices.is_empty() { Ok(()) } else { Err(format!("still in use: {}", String::from_utf8_lossy(&devices))) }
+    /// A mount namespace that another process has created meanwhile keeps the file system alive. Mounting the image
+    /// would then reuse it, with its failure.
+    fn await_detached(&self) -> Result<(), String> {
+        for _ in 0..DETACH_POLLS_MAX {
+            let devices = Command::new("losetup").arg("--associated").arg(&self.image).output();
+            if devices.map_err(|error| format!("losetup: {error}"))?.stdout.is_empty() {
+                return Ok(());
+            }
+            std::thread::sleep(DETACH_POLL_INTERVAL);
+        }
+        Err(format!("{} is still mounted in another namespace", self.image.display()))
     }
 
     /// Fails if any file is still open.

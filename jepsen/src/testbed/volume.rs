@@ -56,7 +56,6 @@ impl Volume {
     /// Remounts the volume after a power loss. The node must be stopped.
     pub(crate) fn power_on(&self) -> Result<(), String> {
         self.unmount()?;
-        tool::retry(|| self.disk.check_detached())?;
         self.mount()
     }
 
