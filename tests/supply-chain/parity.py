@@ -31,7 +31,17 @@ from image_kinds import (
     entries,
     layered,
 )
-from local_cluster import DEADLINE_S, Check, CommandFailed, add_region, cli, main, start, stop, until
+from local_cluster import (
+    DEADLINE_S,
+    Check,
+    CommandFailed,
+    add_region,
+    cli,
+    main,
+    start,
+    stop,
+    until,
+)
 
 JAVA_DATABASE = "tools/trivy-java-db:1"
 # The last two share a package set.

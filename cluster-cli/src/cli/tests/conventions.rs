@@ -153,14 +153,12 @@ fn every_name_can_be_pasted() {
 
 #[test]
 fn no_change_has_the_name_of_a_query() {
-    for (path, command) in commands() {
+    // `events --keep` is a change, but it takes no name.
+    let both = definition("").try_get_matches_from(["cluster-cli", "events", "--keep=1d", "--prefix=team"]);
+    assert_eq!(both.unwrap_err().kind(), clap::error::ErrorKind::ArgumentConflict);
+    for (path, command) in commands().into_iter().filter(|(path, _)| path != "events") {
         let is_change = command.get_arguments().any(|arg| matches!(arg.get_long(), Some("dry-run" | "yes")));
-        // `events --keep` is a change, but it takes none of the names that filter the events.
-        let is_filter = |arg: &clap::Arg| {
-            let keep = command.get_arguments().find(|arg| arg.get_long() == Some("keep"));
-            keep.is_some_and(|keep| command.get_arg_conflicts_with(keep).contains(&arg))
-        };
-        let has_names = command.get_arguments().any(|arg| crate::cli::references::takes_name(arg) && !is_filter(arg));
+        let has_names = command.get_arguments().any(crate::cli::references::takes_name);
         assert!(!(is_change && has_names && QUERIES.contains(&command.get_name())), "{path}");
     }
 }
