@@ -15,7 +15,9 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::admin::{Admin, Change, ChangeReport, DryRunRequest, FORWARDED_KEY, RunChangeRequest, SetGrantRequest};
+use crate::admin::{
+    Admin, Change, ChangeReport, DryRunRequest, FORWARDED_KEY, RequireLoginRequest, RunChangeRequest, SetGrantRequest,
+};
 
 /// The response that a server is preparing.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
@@ -49,8 +51,9 @@ pub fn may_have_risks(method: &str, request: &Bytes) -> bool {
     match method {
         "SetGrant" => SetGrantRequest::decode(request.clone())
             .is_ok_and(|grant| grant.grantee == "*" || grant.grantee.starts_with("net:")),
+        "RequireLogin" => RequireLoginRequest::decode(request.clone()).is_ok_and(|login| !login.required),
         "DeleteRepository" | "DeleteImage" | "DeleteTags" | "RestoreTrash" | "PurgeTrash" | "RemoveNamespace" => true,
-        "SetPolicy" | "RollbackTag" | "RetagImage" | "RemoveReporter" | "RemoveSite" | "RequireLogin" => true,
+        "SetPolicy" | "RollbackTag" | "RetagImage" | "RemoveReporter" | "RemoveSite" => true,
         "SetSigner" | "SetGate" | "SetGateOverride" | "SetBlock" => true,
         "SetScanDatabase" | "SetScanExceptions" | "ImportScanExceptions" => true,
         "AddUpstream" | "RemoveUpstream" | "StartImport" | "ChangeImport" | "AddMirror" | "ChangeMirror" => true,
