@@ -153,10 +153,13 @@ fn every_name_can_be_pasted() {
 
 #[test]
 fn no_change_has_the_name_of_a_query() {
-    // `events --keep` is a change, but it takes no name.
-    let both = definition("").try_get_matches_from(["cluster-cli", "events", "--keep=1d", "--prefix=team"]);
-    assert_eq!(both.unwrap_err().kind(), clap::error::ErrorKind::ArgumentConflict);
-    for (path, command) in commands().into_iter().filter(|(path, _)| path != "events") {
+    // `--keep` makes these two a change, but one that takes no name.
+    let with_keep = [("events", "--prefix=team"), ("audit", "--target=team")];
+    for (path, filter) in with_keep {
+        let both = definition("").try_get_matches_from(["cluster-cli", path, "--keep=30d", filter]);
+        assert_eq!(both.unwrap_err().kind(), clap::error::ErrorKind::ArgumentConflict, "{path}");
+    }
+    for (path, command) in commands().into_iter().filter(|(path, _)| with_keep.iter().all(|(name, _)| name != path)) {
         let is_change = command.get_arguments().any(|arg| matches!(arg.get_long(), Some("dry-run" | "yes")));
         let has_names = command.get_arguments().any(crate::cli::references::takes_name);
         assert!(!(is_change && has_names && QUERIES.contains(&command.get_name())), "{path}");

@@ -24,6 +24,9 @@ use crate::{Client, CommonArgs, Endpoints, Exit, Failure, READ, WRITE};
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 const HEADING: [&str; 6] = ["REVISION", "TIME", "REGION", "ACTOR", "ACTION", "TARGET"];
 
+/// These mean nothing to a change of the retention.
+const QUERY_OPTIONS: [&str; 5] = ["follow", "verify", "actor", "action", "target"];
+
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
@@ -65,10 +68,10 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "LINK", requires = "verify")]
     checkpoint: Option<String>,
     /// Set how long records are retained (minimum: 7d)
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with_all = ["follow", "verify"])]
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms, conflicts_with_all = QUERY_OPTIONS)]
     keep: Option<u64>,
     /// Set how many records are retained (minimum: 10000)
-    #[arg(long, value_name = "N", conflicts_with_all = ["follow", "verify"])]
+    #[arg(long, value_name = "N", conflicts_with_all = QUERY_OPTIONS)]
     keep_records: Option<u64>,
     #[command(flatten)]
     common: CommonArgs,
