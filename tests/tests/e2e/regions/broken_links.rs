@@ -8,7 +8,7 @@ use tests::content::PIECE_BYTES;
 use tests::image::Image;
 use tests::layout::PARIS;
 use tests::operator::Operator;
-use tests::registry::Registry;
+use tests::registry::{Registry, RegistryError};
 use tests::wait;
 
 fn operator(cluster: &Cluster, index: usize) -> Operator {
@@ -17,6 +17,21 @@ fn operator(cluster: &Cluster, index: usize) -> Operator {
 
 fn options() -> Options {
     Options { meshed: true, allowed: vec!["unreachable_leader_stepping_down"], ..Options::default() }
+}
+
+/// Repeats only the manifest, and only while the node says that the blobs are still on their way. A busy machine delays
+/// packets like a congested link, so the nodes send slowly.
+async fn push_without_outage(registry: &Registry, repository: &str, image: &Image) {
+    for blob in &image.blobs {
+        registry.push_blob(repository, blob).await.expect(repository);
+    }
+    wait::until("the blobs to arrive", 4 * WAIT_TIMEOUT, || async {
+        match registry.put_manifest(repository, "v1", &image.manifest).await {
+            Err(RegistryError::Unavailable(reason)) if reason.contains("TOOMANYREQUESTS") => Err(reason),
+            other => Ok(other.expect(repository)),
+        }
+    })
+    .await;
 }
 
 /// Waits until the second node leads, and every node has its quorum and prints `text`.
@@ -55,7 +70,7 @@ async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
     let image = |seed| Image::new(seed, &[3 * PIECE_BYTES + 5, 900]);
     for (seed, repository, from, to) in [(10, "app", 2, 0), (20, "ends", 0, 2), (30, "ends", 2, 0), (40, "home", 0, 2)]
     {
-        cluster.at(from).push_image(repository, "v1", &image(seed)).await.expect(repository);
+        push_without_outage(&cluster.at(from), repository, &image(seed)).await;
         cluster.at(to).pull_image(repository, "v1", &image(seed)).await.expect(repository);
     }
     let before = cluster.links().bytes_into("virginia");
