@@ -38,7 +38,7 @@ fn policies_delete_only_what_they_announce() {
 }
 
 #[test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 fn deployed_images_stay_and_blocked_ones_are_refused() {
     run(1, 15, "in-use,retention,trash");
 }

@@ -68,31 +68,31 @@ async fn cluster_of_cc11a46_keeps_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_of_6ee22d1_keeps_its_data() {
     opens_and_answers_as_before(SECOND).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_of_36cb10a3_keeps_its_data() {
     opens_and_answers_as_before(THIRD).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_of_8b98c12d_keeps_its_data() {
     opens_and_answers_as_before(FOURTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_of_988fad1d_keeps_its_data() {
     opens_and_answers_as_before(FIFTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_of_8f3784d4_keeps_its_data() {
     opens_and_answers_as_before(SIXTH).await;
 }
@@ -189,25 +189,25 @@ async fn backup_of_6ee22d1_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn backup_of_36cb10a3_restores() {
     backup_restores(THIRD).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn backup_of_8b98c12d_restores() {
     backup_restores(FOURTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn backup_of_988fad1d_restores() {
     backup_restores(FIFTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn backup_of_8f3784d4_restores() {
     backup_restores(SIXTH).await;
 }

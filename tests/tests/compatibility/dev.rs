@@ -69,7 +69,7 @@ async fn dev_continues_with_another_region(commit: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dev_continues_on_the_directory_of_cc11a46() {
     dev_continues_with_another_region(FIRST).await;
 }
@@ -81,7 +81,7 @@ async fn dev_continues_on_the_directory_of_6ee22d1() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dev_continues_on_the_directory_of_36cb10a3() {
     dev_continues_with_another_region(THIRD).await;
 }

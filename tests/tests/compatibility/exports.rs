@@ -57,25 +57,25 @@ async fn exports_are_imported(commit: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn exports_of_36cb10a3_are_imported() {
     exports_are_imported(THIRD).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn exports_of_8b98c12d_are_imported() {
     exports_are_imported(FOURTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn exports_of_988fad1d_are_imported() {
     exports_are_imported(FIFTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn exports_of_8f3784d4_are_imported() {
     exports_are_imported(SIXTH).await;
 }

@@ -91,7 +91,7 @@ async fn reopened_upload_never_falls_back_to_its_abandoned_session() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn stopping_node_hands_over_uploads_with_their_bytes() {
     const CHUNK: u64 = 700_000;
     let mut cluster = Cluster::start(3, Options::default()).await;

@@ -72,7 +72,7 @@ impl Machine {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn second_machine_inherits_the_name_the_certificate_and_the_login() {
     let [mut paris, mut tokyo] = [Machine::new(), Machine::new()];
     let init = format!("{INIT} --external-dns");

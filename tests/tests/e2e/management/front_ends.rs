@@ -64,7 +64,7 @@ async fn compare(group: &str) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn front_ends_agree_on_cordons_groups_and_passwords() {
     compare("differences").await;
 }

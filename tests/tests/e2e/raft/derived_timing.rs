@@ -56,7 +56,7 @@ async fn leader_is_elected_after_round_trips_jump() {
 
 /// The leader is near both followers, so it can only get the longer timeouts from the replicated setting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn round_trip_between_followers_sets_the_timing_of_all() {
     let cluster = Cluster::start(3, options(0)).await;
     let leader = cluster.leader().await;

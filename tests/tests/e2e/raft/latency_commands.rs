@@ -59,7 +59,7 @@ async fn exclusion_is_reported_everywhere_until_it_is_undone() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn status_names_the_setting_that_declines_a_lease() {
     let last_region_settings = vec![("reads.lease", "\"leader\"".to_owned())];
     let cluster = start(2, Options { last_region_settings, ..Options::default() }).await;
@@ -67,7 +67,7 @@ async fn status_names_the_setting_that_declines_a_lease() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn fixed_timing_changes_the_reported_timeouts() {
     let cluster = Cluster::start(1, Options { profile: "auto", ..Options::default() }).await;
     let paris = operator(&cluster, 0);
@@ -79,7 +79,7 @@ async fn fixed_timing_changes_the_reported_timeouts() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn changes_are_audited() {
     let cluster = Cluster::start(1, Options { profile: "auto", ..Options::default() }).await;
     let paris = operator(&cluster, 0);

@@ -38,7 +38,7 @@ async fn writes_move_leader(cluster: &Cluster, limit: Duration) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn leader_moves_to_the_region_that_writes() {
     let cluster = start(DISTANT).await;
     assert!(writes_move_leader(&cluster, WAIT_TIMEOUT).await);

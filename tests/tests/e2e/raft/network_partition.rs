@@ -102,7 +102,7 @@ async fn partitioned_leader_serves_pulls_and_rejects_pushes() {
 
 /// Quorum never returns and the failover wait outlasts the test, so a pull that waits for either would hang.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn first_pull_after_partition_does_not_wait_for_failover() {
     let settings = vec![("reads.failover_wait_max", "\"1h\"".to_owned())];
     let cluster = Cluster::start(2, Options { settings, ..Options::meshed() }).await;

@@ -126,7 +126,7 @@ async fn node_keeps_serving_the_push_that_a_reverted_majority_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn clone_is_refused_even_while_the_original_restarts() {
     let mut cluster = Cluster::start_with_spare(3, 1, clone_options()).await;
     cluster.regions[3].revert(&cluster.regions[1].snapshot(), Volume::Both);
@@ -178,7 +178,7 @@ async fn first_poll_of_a_refused_clone_does_not_displace_the_original() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn copied_blob_disk_is_refused_before_it_joins() {
     let mut cluster = Cluster::start_with_spare(1, 1, Options::default()).await;
     cluster.regions[1].revert(&cluster.regions[0].snapshot(), Volume::Blobs);

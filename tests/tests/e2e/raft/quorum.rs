@@ -48,7 +48,7 @@ async fn isolated_leader_with_a_longer_timeout_serves_no_stale_tag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn follower_of_a_leader_without_a_majority_reports_no_quorum() {
     let mut cluster = Cluster::start(4, Options::short_timeouts().with_short_failover_wait()).await;
     make_leader(&cluster, 0).await;

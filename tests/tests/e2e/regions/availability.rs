@@ -123,7 +123,7 @@ async fn replicas_outside_a_strict_placement_do_not_make_an_image_available() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn push_repairs_a_blob_whose_replicas_are_all_damaged() {
     let allowed = vec!["copy_lost", "copies_missing", "last_copy_corrupt"];
     let cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
@@ -158,7 +158,7 @@ async fn push_repairs_a_blob_whose_replicas_are_all_damaged() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn printed_commands_repair_a_deleted_platform_and_a_full_quota() {
     let cluster = Cluster::start(1, Options::default()).await;
     let paris = owner(&cluster);

@@ -25,7 +25,7 @@ async fn cluster_with(image: &Image) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pushed_and_pulled_layers_arrive_intact() {
     let cold = Image::new(1, &[5 * MIB, 1000]);
     let cluster = cluster_with(&cold).await;

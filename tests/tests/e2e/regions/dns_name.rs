@@ -29,7 +29,7 @@ fn public_url(cluster: &Cluster, index: usize, name: &str) -> (&'static str, Str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn former_name_is_served_until_nothing_needs_it_and_it_is_removed() {
     let tokyo = |cluster: &Cluster, index| Vec::from_iter((index == 2).then(|| public_url(cluster, index, NAME)));
     let mut cluster = start(Options::default(), tokyo).await;

@@ -250,7 +250,7 @@ async fn region_with_unreachable_registry_excludes_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn clients_resolve_by_country() {
     let folder = tempfile::tempdir().expect("a folder");
     let (table, next) = (folder.path().join("countries.csv"), folder.path().join("next"));

@@ -93,7 +93,7 @@ async fn second_replica_is_stored_before_the_blob_commits() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn second_replica_of_a_refused_blob_is_deleted() {
     let cluster = two_regions().await;
     operator(&cluster).run("policy set app --quota 1KiB").await;

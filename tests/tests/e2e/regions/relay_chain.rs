@@ -70,7 +70,7 @@ async fn running_upload_reaches_every_region_and_bypasses_one_that_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn small_ranges_outside_the_placement_bring_little_more_than_their_bytes() {
     let (cluster, operator) = start(2).await;
     operator.run("policy set cold --durability local --placement paris --yes").await;

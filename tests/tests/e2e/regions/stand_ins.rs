@@ -97,7 +97,7 @@ async fn witness_holds_the_layers_of_a_dead_region_and_outlives_their_origin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn idle_region_stands_in_where_the_policy_allows_and_hands_back() {
     let (mut cluster, operator) = start(Member::plain("tokyo")).await;
     for (prefix, flags) in [("eu", ""), ("every", " --durability all"), ("strict", " --residency strict")] {

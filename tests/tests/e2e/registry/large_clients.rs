@@ -64,7 +64,7 @@ async fn assert_multipart(registry: &Registry, content: &Content, ranges: &[Rang
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn only_ollama_gets_its_locations_and_may_repeat_a_chunk() {
     let cluster = Cluster::start(2, Options::default()).await;
     let registry = cluster.at(0);

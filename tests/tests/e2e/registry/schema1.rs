@@ -38,7 +38,7 @@ async fn policy_of_the_nearest_prefix_decides() {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn every_region_serves_the_first_body_under_the_payload_digest() {
     let cluster = Cluster::start(2, Options::default()).await;
     let (operator, first) = (Operator(cluster.regions[0].endpoint()), signed("AA"));

@@ -207,7 +207,7 @@ async fn check_inheritance(cluster: &mut Cluster, server: &MinioServer, tags: &[
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn blob_in_a_shared_bucket_only_is_at_risk_with_either_region() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };

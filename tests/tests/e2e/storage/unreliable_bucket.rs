@@ -108,7 +108,7 @@ async fn other_region_waits_for_the_bucket_of_the_only_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn archived_object_is_reported_and_affects_no_other() {
     let Some(fixture) = Fixture::start(1).await else { return };
     let registry = fixture.cluster.at(0);
@@ -125,7 +125,7 @@ async fn archived_object_is_reported_and_affects_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn scrub_record_outlives_the_local_disk() {
     let Some(mut fixture) = Fixture::start(1).await else { return };
     let record = fixture.await_scrub("damaged = 0").await;

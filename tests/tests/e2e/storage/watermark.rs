@@ -81,7 +81,7 @@ async fn reverted_metadata_is_repaired_from_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn reverted_metadata_is_accepted_without_a_backup() {
     let (mut cluster, _) = revert_metadata().await;
     run_offline(&cluster.regions[0], &["recover", "--yes"]);
@@ -93,7 +93,7 @@ async fn reverted_metadata_is_accepted_without_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn reverted_blob_volume_is_refilled_without_a_confirmation() {
     // A read can miss a replica before the listing does.
     let allowed = vec!["copies_missing", "copy_lost"];
