@@ -31,6 +31,8 @@ const STEP_ITEMS: usize = 1_000;
 pub(crate) struct Reconciliation {
     /// The directories that remain, in batches that are listed together.
     batches: VecDeque<(Algorithm, Vec<u16>)>,
+    /// False if it began before the cache was open. It may then have passed directories without recording them.
+    has_cache: bool,
     pub(crate) corrected: u64,
     pub(crate) is_finished: bool,
 }
@@ -160,6 +162,7 @@ impl Inventory {
 
     /// Finds the directories to reconcile. Blocks.
     pub(crate) fn start_reconciliation(&self) -> io::Result<Reconciliation> {
+        let has_cache = self.state.lock().cache.is_some();
         let mut batches = VecDeque::new();
         for algorithm in ALGORITHMS {
             let listed = self.backend.prefixes(algorithm)?;
@@ -170,7 +173,7 @@ impl Inventory {
             };
             batches.extend(prefixes.chunks(self.backend.list_concurrency()).map(|batch| (algorithm, batch.to_vec())));
         }
-        Ok(Reconciliation { batches, corrected: 0, is_finished: false })
+        Ok(Reconciliation { batches, has_cache, corrected: 0, is_finished: false })
     }
 
     /// Does one step of a reconciliation. Blocks. Checks `stop` after each directory, or each batch of bucket prefixes.
@@ -189,6 +192,10 @@ impl Inventory {
             listed += files;
             progress.corrected += corrected;
             progress.batches.pop_front();
+        }
+        if !progress.has_cache {
+            progress.is_finished = true;
+            return Ok(());
         }
         if self.state.lock().cache.is_some() {
             self.ready.store(true, Ordering::Release);
@@ -372,6 +379,26 @@ mod tests {
         };
         assert_eq!([step(), step(), step()], [(1_000, false, false), (1_250, true, false), (1_250, true, true)]);
         assert!(inventory.sketch().is_some());
+        inventory.close();
+    }
+
+    #[test]
+    fn reconciliation_that_began_without_the_cache_does_not_enable_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("blobs");
+        format(&root, domain::ClusterId([7; 16]), false).unwrap();
+        let layout = Layout::new(&root);
+        layout.make_prefix(&digest(1)).unwrap();
+        fs::write(layout.blob(&digest(1), ReplicaId([1; 16])), b"1234").unwrap();
+        let inventory = Inventory::new(Arc::new(LocalBackend::new(&layout).unwrap()));
+        let mut early = inventory.start_reconciliation().unwrap();
+        let has_listed = std::cell::Cell::new(false);
+        inventory.reconcile(&mut early, &|| has_listed.replace(true), &|_, _| false).unwrap();
+
+        inventory.open(&Config { directory: directory.path().join("index"), cache_bytes: 1 << 20 });
+        inventory.reconcile(&mut early, &|| false, &|_, _| false).unwrap();
+        assert!(early.is_finished && !inventory.is_ready());
+        assert_eq!(inventory.page(None, 10).unwrap().len(), 1);
         inventory.close();
     }
 
