@@ -614,10 +614,7 @@ fn real_server_satisfies_backend_contract() {
         check_cleanup_after_crash(&bucket, tempfile::tempdir().unwrap().path());
         check_replaced_part(&bucket, supported.integrity_mode());
     }
-    // Concurrent claims agree on one store. Without conditional writes, that depends on the speed of the server.
-    if !supported.has_conditional_create() {
-        return;
-    }
+    // Concurrent claims agree on one store.
     let contended = BucketConfig { url: format!("{}-crowd", config.url), ..config.clone() };
     let contended = Bucket::connect(&contended).unwrap();
     let claims: Vec<_> = (0..8)
