@@ -12,7 +12,9 @@ use protox::prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 
 const ADMIN_PACKAGE: &str = "longshore.admin.v1";
 /// The files whose messages also appear in the OpenAPI document.
-const OPENAPI_FILES: [&str; 7] = [
+const OPENAPI_FILES: [&str; 9] = [
+    "blocks.proto",
+    "deployments.proto",
     "gates.proto",
     "identity.proto",
     "inventory.proto",

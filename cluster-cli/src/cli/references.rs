@@ -1,13 +1,15 @@
 //! Turns pasted references into names within the registry, before the arguments are parsed into their types.
 //!
 //! An argument takes part through its value name, such as `IMAGE`, `REPOSITORY` or `PREFIX`. No command drops an
-//! unknown host, because it could then show or change the wrong image. Only a query drops a tag.
+//! unknown host, because it could then show or change the wrong image. Only a query drops a tag. A short digest becomes
+//! the complete one.
 
 use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command, FromArgMatches as _};
+use domain::ShortDigest;
 use domain::image_name::{self, HOST_HINT, Pasted};
-use proto::admin::{ListRepositoriesRequest, ListTrashRequest, ShowDnsRequest};
+use proto::admin::{ExpandDigestRequest, ListRepositoriesRequest, ListTrashRequest, ShowDnsRequest};
 
 use crate::commands::listing::QUERY;
 use crate::output::warn;
@@ -64,7 +66,7 @@ pub(super) async fn rewrite(
     Ok(rewritten)
 }
 
-async fn local_name<'a>(text: &'a str, kind: &str, verb: &str, matches: &ArgMatches) -> Result<&'a str, Failure> {
+async fn local_name(text: &str, kind: &str, verb: &str, matches: &ArgMatches) -> Result<String, Failure> {
     let is_query = QUERIES.contains(&verb);
     let mut name = text;
     if let Some(pasted) = Pasted::parse(text)
@@ -76,7 +78,7 @@ async fn local_name<'a>(text: &'a str, kind: &str, verb: &str, matches: &ArgMatc
             if !matches!(verb, "remove" | "revoke") {
                 check_prefix(&endpoints, pasted).await?;
             }
-            return Ok(text);
+            return Ok(text.to_owned());
         }
         name = match resolve(&endpoints, pasted, is_query, kind == "TARGET" && !is_query).await {
             // The target of an audit record can be any URL.
@@ -88,8 +90,18 @@ async fn local_name<'a>(text: &'a str, kind: &str, verb: &str, matches: &ArgMatc
             resolved => resolved?,
         };
     }
-    let drops_tag = is_query && matches!(kind, "REPOSITORY" | "PREFIX") && image_name::parse(name).is_ok();
-    Ok(if drops_tag { image_name::split(name).0 } else { name })
+    // The target of an audit record is matched by its start, and may be long gone.
+    let name = if is_query && kind == "TARGET" { name.to_owned() } else { complete_digest(name, matches).await? };
+    let drops_tag = is_query && matches!(kind, "REPOSITORY" | "PREFIX") && image_name::parse(&name).is_ok();
+    Ok(if drops_tag { image_name::split(&name).0.to_owned() } else { name })
+}
+
+async fn complete_digest(name: &str, matches: &ArgMatches) -> Result<String, Failure> {
+    let Some((before, short, after)) = ShortDigest::split(name) else { return Ok(name.to_owned()) };
+    let Ok(endpoints) = Endpoints::from_arg_matches(matches) else { return Ok(name.to_owned()) };
+    let request = ExpandDigestRequest { repository: image_name::split(before).0.to_owned(), digest: short.to_string() };
+    let digest = endpoints.quiet().call(QUERY, &request, Client::expand_digest).await?.digest;
+    Ok(format!("{before}{digest}{after}"))
 }
 
 /// Refuses a prefix that starts with this registry's address. A setting can exist for a prefix that has no content, so

@@ -12,7 +12,7 @@ use proto::admin::{
 
 pub(super) use self::contents::section;
 use super::delete;
-use super::listing::{ListOptions, QUERY, state_cell, warn_if_stale};
+use super::listing::{ListOptions, QUERY, state_cell, unless_blocked, warn_if_stale};
 use crate::output::{Cell, Style, table, units};
 use crate::value_parsers::{image_target, repository};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ};
@@ -108,12 +108,13 @@ async fn status(image: Image, CommonArgs { endpoints, output }: CommonArgs) -> R
 fn render_status(name: &str, image: &ImageStatusResponse, colour: bool) -> String {
     let blobs = units::count(image.blobs, "blob");
     let mut page = format!("{name} · {:.19}… · {blobs} · {}\n\n", image.digest, units::bytes(image.bytes));
+    page += &render::block_notice(&image.blocked, image.partly_blocked, colour);
     let state = ImageState::from_code(&image.availability);
     let row = |region: &ImageInRegion| {
         let status = match region.complete_ms {
             _ if state.is_broken() => state_cell(state),
             _ if region.offline => Cell::styled("offline", Style::Warn),
-            Some(_) => state_cell(state),
+            Some(_) => unless_blocked(state_cell(state), &image.blocked, image.partly_blocked),
             None if region.excluded => "excluded".into(),
             None if !region.keeps => "on demand".into(),
             None => Cell::styled(units::percent(arrived_bytes(region), image.bytes), Style::Warn),
@@ -205,6 +206,7 @@ mod tests {
             copies_needed: 2,
             partial: false,
             availability: "available".to_owned(),
+            ..Default::default()
         };
         let expected = "\
 team/api:v1 · sha256:3f0011223344… · 4 blobs · 4.00 MB

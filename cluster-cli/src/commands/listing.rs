@@ -1,14 +1,14 @@
 //! Fetches the pages of inventory listings, and formats the cells that several of them have.
 
 use clap::Args;
-use health::images::ImageState;
+use health::images::{ImageState, block_label, summarize_deployments};
 use proto::admin::{self, ContentSize, ImageSummary, QuotaUsage};
 use serde::Serialize;
 use tonic::Status;
 
 use crate::client::CallOptions;
 use crate::output::units::{self, DASH};
-use crate::output::{Cell, Style, errln};
+use crate::output::{Cell, Style, errln, table};
 use crate::value_parsers::repository;
 use crate::{Client, CommonArgs, Endpoints, Failure, READ};
 
@@ -184,8 +184,44 @@ pub(super) fn image_cells(image: &ImageSummary) -> Vec<Cell> {
         (_, regions) if regions.is_empty() || state != ImageState::Available => state_cell(state),
         (_, regions) => Cell::styled(format!("incomplete in {}", regions.join(", ")), Style::Warn),
     };
+    let replication = unless_blocked(replication, &image.blocked, image.partly_blocked);
     let size = image.bytes.map_or(Cell::number(DASH), bytes);
     vec![content.into(), size, number(image.pulls.unwrap_or_default().pulls), replication]
+}
+
+/// Takes the green from a cell of a blocked image.
+pub(super) fn unless_blocked(cell: Cell, reason: &str, is_partial: bool) -> Cell {
+    if cell.style == Style::Good && block_label(reason, is_partial).is_some() { cell.text.into() } else { cell }
+}
+
+/// Empty unless the image is blocked.
+pub(super) fn block_note(reason: &str, is_partial: bool) -> Cell {
+    block_label(reason, is_partial).map_or_else(Cell::default, |label| Cell::styled(label.to_lowercase(), Style::Bad))
+}
+
+/// Says that an image is blocked, and where it runs.
+pub(super) fn image_note(image: &ImageSummary) -> Cell {
+    let block = block_note(&image.blocked, image.partly_blocked);
+    let Some(deployed) = summarize_deployments(&image.deployed) else { return block };
+    if block.text.is_empty() {
+        deployed.into()
+    } else {
+        Cell::styled(format!("{}, {deployed}", block.text), block.style)
+    }
+}
+
+/// Like [`table::render_or`], with a last column for the notes if any row has one.
+pub(super) fn table_with_notes(
+    empty: &str,
+    heading: &[&str],
+    rows: impl Iterator<Item = (Vec<Cell>, Cell)>,
+    colour: bool,
+) -> String {
+    let rows = Vec::from_iter(rows);
+    let has_notes = rows.iter().any(|(_, note)| !note.text.is_empty());
+    let heading = Vec::from_iter(heading.iter().copied().chain(has_notes.then_some("NOTE")));
+    let rows = rows.into_iter().map(|(cells, note)| cells.into_iter().chain(has_notes.then_some(note)).collect());
+    table::render_or(empty, &heading, rows, colour)
 }
 
 pub(super) fn state_cell(state: ImageState) -> Cell {

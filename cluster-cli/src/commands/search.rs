@@ -4,7 +4,6 @@ use clap::Args;
 use proto::admin::{SearchRequest, SearchResponse, SearchResult};
 
 use super::listing::{self, ListOptions};
-use crate::output::table;
 use crate::{Client, Failure};
 
 #[derive(Args, Clone, Debug)]
@@ -34,13 +33,15 @@ pub(crate) async fn search(Search { text, prefix, kind, list }: Search) -> Resul
 }
 
 fn render(response: &SearchResponse, colour: bool) -> String {
-    let rows = response.items.iter().map(|SearchResult { kind, repository, tag, digest, pushed_at_ms, .. }| {
+    let rows = response.items.iter().map(|item| {
+        let SearchResult { kind, repository, tag, digest, pushed_at_ms, .. } = item;
         let name = match (tag, digest) {
             (Some(tag), _) => format!("{repository}:{tag}"),
             (None, Some(digest)) => format!("{repository}@{digest}"),
             (None, None) => repository.clone(),
         };
-        vec![kind.into(), listing::time(*pushed_at_ms).into(), name.into()]
+        let cells = vec![kind.into(), listing::time(*pushed_at_ms).into(), name.into()];
+        (cells, listing::block_note(&item.blocked, item.partly_blocked))
     });
-    table::render_or("Nothing matches.", &["KIND", "PUSHED", "NAME"], rows, colour)
+    listing::table_with_notes("Nothing matches.", &["KIND", "PUSHED", "NAME"], rows, colour)
 }

@@ -8,7 +8,7 @@ use domain::{RepositoryName, Tag};
 use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove};
 
 use super::delete;
-use crate::output::{Cell, Json, Style, table, units};
+use crate::output::{Cell, Json, Style, units};
 use crate::value_parsers::tagged_image;
 use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
@@ -116,7 +116,8 @@ fn describe_rollback(RollbackTagResponse { revision, from, to }: &RollbackTagRes
 }
 
 fn history_table(moves: &[TagMove], colour: bool) -> String {
-    let row = |TagMove { revision, digest, stored, at_ms, actor, actor_type, region }: &TagMove| {
+    let row = |change: &TagMove| {
+        let TagMove { revision, digest, stored, at_ms, actor, actor_type, region, .. } = change;
         let digest = match (digest.as_str(), stored) {
             ("", _) => Cell::styled("deleted", Style::Dim),
             (digest, true) => digest.into(),
@@ -125,9 +126,11 @@ fn history_table(moves: &[TagMove], colour: bool) -> String {
         // Omit thousands separators, so that the revision can be pasted into `--to`.
         let revision = Cell::number(revision.to_string());
         let actor = domain::actor::label(actor, actor_type);
-        vec![revision, units::timestamp(*at_ms).into(), actor.into(), region.clone().into(), digest]
+        let cells = vec![revision, units::timestamp(*at_ms).into(), actor.into(), region.clone().into(), digest];
+        (cells, super::listing::block_note(&change.blocked, change.partly_blocked))
     };
-    table::render(&["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"], moves.iter().map(row), colour)
+    let heading = ["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"];
+    super::listing::table_with_notes("The tag has no history.", &heading, moves.iter().map(row), colour)
 }
 
 #[cfg(test)]
@@ -145,6 +148,7 @@ mod tests {
             actor: "anonymous".to_owned(),
             actor_type: String::new(),
             region: "paris".to_owned(),
+            ..Default::default()
         };
         let moves = [step(12, Some("sha256:ab"), true), step(9, None, false), step(3, Some("sha256:cd"), false)];
         let expected = "

@@ -1,7 +1,6 @@
 //! The text output of `image list` and `image show`.
 
-use health::images::ImageState;
-use health::images::describe_deployments;
+use health::images::{ImageState, block_label, describe_deployments};
 use proto::admin::{ImageLayer, ImageManifest, ImageRegion, ListImagesResponse, PushInfo, ShowImageResponse};
 
 use super::contents;
@@ -13,16 +12,20 @@ pub(super) fn list(response: &ListImagesResponse, colour: bool) -> String {
     let rows = response.items.iter().map(|image| {
         let pushed = time(image.pushed.as_ref().map_or(0, |pushed| pushed.at_ms));
         let tags = names(&image.tags, image.has_more_tags);
-        [vec![image.digest.clone().into(), pushed.into()], listing::image_cells(image), vec![tags.into()]].concat()
+        let cells = [vec![image.digest.clone().into(), pushed.into()], listing::image_cells(image), vec![tags.into()]];
+        (cells.concat(), listing::image_note(image))
     });
     let heading = ["DIGEST", "PUSHED", "CONTENT", "SIZE", "PULLS", "REPLICATION", "TAGS"];
-    table::render_or("No images found.", &heading, rows, colour)
+    listing::table_with_notes("No images found.", &heading, rows, colour)
 }
 
 pub(super) fn show(name: &str, response: &ShowImageResponse, colour: bool) -> String {
-    let mut page = format!("{name} · revision {}\n\n{}", units::thousands(response.revision), facts(response));
+    let is_partial = response.image.as_ref().is_some_and(|image| image.partly_blocked);
+    let mut page = format!("{name} · revision {}\n\n", units::thousands(response.revision));
+    page += &block_notice(&response.blocked, is_partial, colour);
+    page += &facts(response);
     page += &contents::facts(response);
-    let regions = response.regions.iter().map(region_row);
+    let regions = response.regions.iter().map(|region| region_row(region, &response.blocked, is_partial));
     page += &table::section(&["REGION", "STATUS", "PULLS", "CHECKS", "LAST USE"], regions, colour);
     let manifests = response.manifests.iter().flat_map(manifest_rows);
     page += &table::section(&["CONTENT", "DIGEST", "SIZE", "NOTE"], manifests, colour);
@@ -42,6 +45,13 @@ pub(super) fn show(name: &str, response: &ShowImageResponse, colour: bool) -> St
     }
 }
 
+/// The first line about a blocked image. Empty for any other.
+pub(super) fn block_notice(reason: &str, is_partial: bool, colour: bool) -> String {
+    let Some(label) = block_label(reason, is_partial) else { return String::new() };
+    let text = if is_partial { "an image in this index cannot be pulled".into() } else { domain::text::escape(reason) };
+    format!("  {}\n\n", Style::Bad.paint(&format!("{label}: {text}"), colour))
+}
+
 fn facts(response: &ShowImageResponse) -> String {
     let image = response.image.clone().unwrap_or_default();
     let push = |push: &PushInfo| {
@@ -51,8 +61,9 @@ fn facts(response: &ShowImageResponse) -> String {
     let problem = |count, noun, text| if count == 0 { String::new() } else { units::count(count, noun) + text };
     let tagged = response.tagged.as_ref().filter(|_| response.tagged != image.pushed);
     let state = ImageState::from_code(&image.availability);
+    let own_digest = image.digest;
     listing::facts(&[
-        ("Digest", image.digest),
+        ("Digest", own_digest.clone()),
         ("Type", format!("{} ({})", image.kind, image.media_type)),
         ("Tags", names(&image.tags, image.has_more_tags)),
         ("Pushed", image.pushed.as_ref().map(push).unwrap_or_default()),
@@ -60,7 +71,7 @@ fn facts(response: &ShowImageResponse) -> String {
         ("Size", describe_size(response.size)),
         ("Pulls", units::thousands(image.pulls.unwrap_or_default().pulls)),
         ("Deployed at", describe_deployments(&response.deployed)),
-        ("Blocked", response.blocked.clone()),
+        ("Blocked by", if response.blocked_by == own_digest { String::new() } else { response.blocked_by.clone() }),
         ("Part of", response.parents.join(", ")),
         ("Attached to", response.subject.clone().unwrap_or_default()),
         (
@@ -72,7 +83,8 @@ fn facts(response: &ShowImageResponse) -> String {
     ])
 }
 
-fn region_row(ImageRegion { region, state, summary, pulls, .. }: &ImageRegion) -> Vec<Cell> {
+fn region_row(row: &ImageRegion, block_reason: &str, is_partly_blocked: bool) -> Vec<Cell> {
+    let ImageRegion { region, state, summary, pulls, .. } = row;
     let status = match state.as_str() {
         "complete" if summary == state => Cell::styled(summary, Style::Good),
         "not_placed" | "partial" => Cell::styled(summary, Style::Dim),
@@ -80,6 +92,7 @@ fn region_row(ImageRegion { region, state, summary, pulls, .. }: &ImageRegion) -
         "paused" => Cell::styled(format!("{summary} (paused)"), Style::Warn),
         _ => Cell::styled(summary, Style::Warn),
     };
+    let status = listing::unless_blocked(status, block_reason, is_partly_blocked);
     let pulls = pulls.unwrap_or_default();
     vec![region.into(), status, number(pulls.pulls), number(pulls.checks), time(pulls.last_used_at_ms).into()]
 }
@@ -97,8 +110,10 @@ fn manifest_rows(manifest: &ImageManifest) -> Vec<Vec<Cell>> {
         vec![label.into(), Cell::from(&blob.digest), bytes(blob.bytes), notes.join(", ").into()]
     };
     let label = if manifest.platform.is_empty() { "manifest" } else { &manifest.platform };
-    let (size, note) = if manifest.missing { (Cell::number(DASH), "missing") } else { (bytes(manifest.bytes), "") };
-    let mut rows = vec![vec![label.into(), Cell::from(&manifest.digest), size, note.into()]];
+    let size = if manifest.missing { Cell::number(DASH) } else { bytes(manifest.bytes) };
+    let block = listing::block_note(&manifest.blocked, manifest.partly_blocked);
+    let note = if block.text.is_empty() && manifest.missing { "missing".into() } else { block };
+    let mut rows = vec![vec![label.into(), Cell::from(&manifest.digest), size, note]];
     rows.extend(manifest.config.iter().map(|config| blob_row("  config", config)));
     rows.extend(manifest.layers.iter().map(|layer| blob_row("  layer", layer)));
     rows

@@ -5,7 +5,7 @@ use domain::RepositoryName;
 use proto::admin::{ListTagsRequest, ListTagsResponse, TagSummary};
 
 use crate::commands::listing::{self, ListOptions};
-use crate::output::{Cell, table};
+use crate::output::Cell;
 use crate::value_parsers::repository;
 use crate::{Client, Failure};
 
@@ -48,10 +48,10 @@ fn render(response: &ListTagsResponse, colour: bool) -> String {
         let actor = domain::actor::label(&pushed.actor, &pushed.actor_type);
         let first = [tag.name.clone(), format!("{:.19}", image.digest), listing::time(pushed.at_ms), actor];
         let cells = first.into_iter().map(Cell::from).chain(listing::image_cells(&image));
-        cells.chain([Cell::from(expiry(tag))]).collect()
+        (cells.chain([Cell::from(expiry(tag))]).collect(), listing::image_note(&image))
     });
     let heading = ["TAG", "DIGEST", "PUSHED", "BY", "CONTENT", "SIZE", "PULLS", "REPLICATION", "EXPIRES"];
-    table::render_or("No tags found.", &heading, rows, colour)
+    listing::table_with_notes("No tags found.", &heading, rows, colour)
 }
 
 fn expiry(tag: &TagSummary) -> String {

@@ -16,6 +16,7 @@ use crate::fixture::Fixture;
 const QUERIES: &[(&str, &str)] = &[
     ("yyyyyy", "ListRepositories Search ShowUsage ListUnused ListTrash Events FindImages ListScanExceptions ListGates"),
     ("hhyyyy", "ShowRepository ListTags ListImages ShowImage ImageStatus TagHistory ShowScan CheckGate"),
+    ("hhyyyy", "ExpandDigest"),
     ("hhhhhh", "ShowTrashOperation Init Join CheckJoin ProbeJoin Enrol Hello ApplyToJoin"),
     // A role is no permission to pull. The image has no SBOM.
     ("hhhhnn", "ReadScanSbom"),
@@ -62,6 +63,10 @@ fn message(method: &str) -> Vec<u8> {
         }
         "RetagImage" => {
             encode::<admin::RetagImageRequest>(json!({ "repository": repository, "reference": "v1", "tag": "copy" }))
+        }
+        "ExpandDigest" => {
+            let digest = tests::image::Image::new(2, &[100]).manifest.digest;
+            encode::<admin::ExpandDigestRequest>(json!({ "repository": repository, "digest": digest[..19] }))
         }
         "Search" => encode::<admin::SearchRequest>(json!({ "q": "api" })),
         "FindImages" => encode::<admin::FindImagesRequest>(json!({ "advisory": "CVE-2099-0001" })),

@@ -11,7 +11,7 @@
 //! deletion_budget                          how much may be deleted per day
 //! rejection                                a reason with its remedy
 //! severity                                 severities of vulnerabilities
-//! image_name                               image names as people type or paste them
+//! image_name, short_digest                 image names and digests as people type or paste them
 //! reference, upload_id, correlation_id     manifest references, upload session ids, request ids
 //! token                                    join, enrollment and OIDC login tokens
 //! audit, event, calendar                   audit records, event types, timestamps
@@ -56,6 +56,7 @@ mod rejection;
 pub mod repository;
 pub mod role;
 pub mod severity;
+pub mod short_digest;
 pub mod site;
 pub mod tag;
 pub mod text;
@@ -78,6 +79,7 @@ pub use rejection::Rejection;
 pub use repository::RepositoryName;
 pub use role::Role;
 pub use severity::Severity;
+pub use short_digest::ShortDigest;
 pub use tag::Tag;
 pub use token::{Token, TokenKind};
 pub use upload_id::UploadId;

@@ -47,6 +47,7 @@ operations! {
     Operate: SetPolicy, CheckSetting, RunGc;
     // Inventory.
     View: ListRepositories, ShowRepository, ListTags, ListImages, ShowImage, Search, ShowUsage, ListUnused;
+    View: ExpandDigest;
     Operate: SetDescription;
     // Scan results and exceptions. An SBOM needs the role of an export, like everything inside an image.
     View: ShowScan, FindImages, ListScanExceptions;

@@ -25,6 +25,7 @@ pub mod remotes;
 pub mod retag;
 pub mod robots;
 pub mod scan;
+pub mod short_digest;
 pub mod signers;
 pub mod sites;
 pub mod status;

@@ -17,7 +17,7 @@ use tonic::Code;
 
 use crate::accounts::{rate_limits, roles, sso};
 use crate::activity::events;
-use crate::images::{deployments, image, tags, trash};
+use crate::images::{deployments, image, short_digest, tags, trash};
 use crate::omitted::Partial;
 use crate::phase::{Phase, PhaseCell};
 use crate::policies::{policy, preview, retention};
@@ -85,6 +85,7 @@ queries! {
     ListImages(ListImagesRequest) for Anyone => inventory::images(&current(context).await?, request).await;
     ShowImage(ShowImageRequest) for Anyone => scoped::image(&current(context).await?, request).await;
     Search(SearchRequest) for Anyone => inventory::search(&current(context).await?, request).await;
+    ExpandDigest(ExpandDigestRequest) for Anyone => short_digest::serve(&context, request).await;
     ShowUsage(ShowUsageRequest) for Anyone => inventory::usage(&current(context).await?, request).await;
     ListUnused(ListUnusedRequest) for Anyone => inventory::unused(&current(context).await?, request).await;
     ImageStatus(ImageStatusRequest) for Anyone => image::status(&context, request).await;

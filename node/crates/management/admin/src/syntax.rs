@@ -3,7 +3,7 @@
 use domain::event::Position;
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use domain::role::{TEAM_NAME_RULE, USER_NAME_RULE, is_operator_name, is_user_name, is_user_robot_name, team_name};
-use domain::{Digest, MemberName, RegionName, RepositoryName, Tag};
+use domain::{Digest, MemberName, RegionName, RepositoryName, ShortDigest, Tag};
 
 use crate::Error;
 
@@ -77,14 +77,22 @@ pub const TAG: Syntax = Syntax {
     expected: "a tag such as v1.2",
     is_valid: |text| Tag::parse(text).is_ok(),
 };
+
+/// Adds short digests to a released pattern.
+macro_rules! or_short_digest {
+    ($pattern:literal) => {
+        concat!($pattern, "|^(sha256:[0-9a-f]{8,63}|sha512:[0-9a-f]{8,127})…?$")
+    };
+}
+
 pub const DIGEST: Syntax = Syntax {
-    pattern: "^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$",
-    expected: "a complete sha256 or sha512 digest",
-    is_valid: |text| Digest::parse(text).is_ok(),
+    pattern: or_short_digest!("^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$"),
+    expected: "a sha256 or sha512 digest, with at least its first 8 digits",
+    is_valid: |text| Digest::parse(text).is_ok() || ShortDigest::parse(text).is_some(),
 };
 pub const REFERENCE: Syntax = Syntax {
-    pattern: "^([A-Za-z0-9_][A-Za-z0-9_.-]{0,127}|sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$",
-    expected: "a tag or a complete digest",
+    pattern: or_short_digest!("^([A-Za-z0-9_][A-Za-z0-9_.-]{0,127}|sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$"),
+    expected: "a tag, or a digest with at least its first 8 digits",
     is_valid: |text| (TAG.is_valid)(text) || (DIGEST.is_valid)(text),
 };
 pub const REGION: Syntax = Syntax {

@@ -2,11 +2,12 @@
 
 use std::sync::{Arc, LazyLock};
 
+use admin::resources::short_digest;
 use admin::runner::{ATTEMPTS_MAX, Backend, Context, Precondition};
 use admin::{Error, ErrorKind};
 use axum::body::Body;
 use boxed::boxed;
-use domain::Revision;
+use domain::{Revision, ShortDigest};
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use itertools::Itertools as _;
 use serde_json::{Value, json};
@@ -75,11 +76,12 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
     };
     let viewer = request.viewer.clone()?;
     admin::resources::inventory::docker_search::refuse_anonymous_podman(parts, &viewer)?;
-    let input = input::parse(route, found.parameters, parts, &request.body)?;
+    let mut input = input::parse(route, found.parameters, parts, &request.body)?;
     wait_for_consistency(backend, &parts.headers).await?;
     let context = Context::new(backend, viewer, &request.address)?.with_dry_run(input.is_dry_run);
     let context = context.with_origin(&request.origin).with_precondition(Precondition::from_headers(&parts.headers));
     ambiguity::check(&context, route, path).await?;
+    complete_digests(&context, route, &mut input.fields).await?;
     match &route.handler {
         Responder::Json(handler) => {
             let output = call(route, handler, &context, input.fields).await?;
@@ -106,6 +108,18 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
             Ok(response)
         }
     }
+}
+
+async fn complete_digests(context: &Context, route: &Route, fields: &mut Value) -> Result<(), Error> {
+    let repository = fields["repository"].as_str().unwrap_or_default().to_owned();
+    for name in short_digest::FIELDS {
+        let Some(value) = fields[name].as_str().filter(|value| ShortDigest::split(value).is_some()) else { continue };
+        route.access.check(context)?;
+        if let Some(complete) = short_digest::complete(context, value, &repository).await? {
+            fields[name] = complete.into();
+        }
+    }
+    Ok(())
 }
 
 fn method_not_allowed(allowed: &str) -> Response<Body> {

@@ -65,6 +65,22 @@ pub fn transfer_estimate(transfer: Option<ImageTransfer>) -> String {
     format!(", {}, {} left", units::rate(bytes_per_second as f64), units::duration_ms(eta_ms.max(1000)))
 }
 
+/// The mark of an image in a listing, from the fields `blocked` and `partly_blocked`.
+pub fn block_label(reason: &str, is_partial: bool) -> Option<&'static str> {
+    if reason.is_empty() { is_partial.then_some("Partly blocked") } else { Some("Blocked") }
+}
+
+/// The mark of a deployed image in a listing, such as `deployed at prod-eu, prod-us and others`.
+pub fn summarize_deployments(deployed: &[Deployment]) -> Option<String> {
+    const NAMED_MAX: usize = 2;
+    let is_current = deployed.first()?.protected_for_ms.is_none();
+    let alike = deployed.iter().filter(|it| it.protected_for_ms.is_none() == is_current);
+    let names = Vec::from_iter(alike.map(|it| it.reporter.as_str()));
+    let state = if is_current { "deployed" } else { "formerly deployed" };
+    let others = if names.len() > NAMED_MAX { " and others" } else { "" };
+    Some(format!("{state} at {}{others}", names[..names.len().min(NAMED_MAX)].join(", ")))
+}
+
 /// Says where an image runs. Empty if no reporter protects it.
 pub fn describe_deployments(deployed: &[Deployment]) -> String {
     let describe = |it: &Deployment| match it.protected_for_ms {
@@ -72,4 +88,19 @@ pub fn describe_deployments(deployed: &[Deployment]) -> String {
         None => it.reporter.clone(),
     };
     Vec::from_iter(deployed.iter().map(describe)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mark_names_former_reporters_only_if_no_current_one_lists_the_image() {
+        let at = |reporter: &str, protected_for_ms| Deployment { reporter: reporter.to_owned(), protected_for_ms };
+        let all = [at("a", None), at("b", None), at("c", None), at("d", Some(1))];
+        assert_eq!(summarize_deployments(&all).unwrap(), "deployed at a, b and others");
+        assert_eq!(summarize_deployments(&all[2..]).unwrap(), "deployed at c");
+        assert_eq!(summarize_deployments(&all[3..]).unwrap(), "formerly deployed at d");
+        assert_eq!(summarize_deployments(&[]), None);
+    }
 }

@@ -197,6 +197,12 @@ impl Flow {
         Ok(Flow { request, form, entered, version, precondition, risks: Vec::new() })
     }
 
+    /// The change then runs with the same complete digests.
+    async fn preview(&mut self, run: Run<'_>) -> Result<Outcome, api::Error> {
+        self.request = self.request.clone().with_complete_digests().await?;
+        run(self.request.clone()).await
+    }
+
     async fn advance(mut self, posted: Option<Params>, run: Run<'_>) -> Result<Page, api::Error> {
         if posted.is_none() && self.form.has_inputs() {
             return Ok(steps::blank_form(&self));
@@ -209,7 +215,7 @@ impl Flow {
         let seen_risks = posted.get("_consent").split('.').filter_map(|key| u64::from_str_radix(key, 16).ok());
         let consent = Arc::new(Consent::to(seen_risks));
         self.request.api = self.request.api.clone().with_consent(Arc::clone(&consent));
-        let preview = match run(self.request.clone()).await {
+        let preview = match self.preview(run).await {
             Ok(preview) => preview,
             Err(error) if error.kind == ErrorKind::Unauthenticated => return Err(error),
             Err(error) => return Ok(steps::filled_form(&self, seen_version, Some(&error))),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use admin::visibility::Visibility;
+use api::resources::short_digest;
 use domain::Role;
 
 pub(crate) use crate::params::Params;
@@ -81,6 +82,18 @@ impl PageRequest {
     pub(crate) fn image(&self, field: &str, reference_field: &str) -> Result<(String, String), api::Error> {
         let (repository, tag, digest) = domain::image_name::split(self.local_name(field)?);
         Ok((repository.to_owned(), digest.or(tag).unwrap_or(self.get(reference_field)).to_owned()))
+    }
+
+    /// This request with complete digests in place of short ones.
+    pub(crate) async fn with_complete_digests(mut self) -> Result<PageRequest, api::Error> {
+        for name in short_digest::FIELDS {
+            if let Some(complete) = short_digest::complete(&self.api, self.get(name), self.get("repository")).await? {
+                let pairs =
+                    self.params.iter().map(|pair| if pair.0 == name { (name, complete.as_str()) } else { pair });
+                self.params = pairs.collect();
+            }
+        }
+        Ok(self)
     }
 
     pub(crate) fn all(&self, name: &str) -> Vec<String> {

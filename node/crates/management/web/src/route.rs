@@ -31,10 +31,10 @@ impl Route {
         F: Future<Output = Result<Page, api::Error>> + Send + 'static,
     {
         let checked = move |request: PageRequest| -> PageFuture {
-            match access.check(&request.api) {
-                Ok(()) => Box::pin(handler(request)),
-                Err(denial) => Box::pin(std::future::ready(Err(denial))),
-            }
+            Box::pin(async move {
+                access.check(&request.api)?;
+                handler(request.with_complete_digests().await?).await
+            })
         };
         Route { path, handler: Handler::Page(Arc::new(checked)) }
     }

@@ -6,7 +6,7 @@ use admin::types::ListRepositoriesRequest;
 use api::resources::inventory;
 use api::{Backend, Error, ErrorKind, Request};
 use axum::body::Body;
-use domain::RepositoryName;
+use domain::{RepositoryName, ShortDigest};
 use http::{Method, Response};
 
 use crate::{NamespaceTab, Params, Route, layout, response, ui};
@@ -21,10 +21,13 @@ pub(crate) fn routes() -> Vec<Route> {
 /// The console's address for `/NAME`, `/NAME:TAG` or `/NAME@DIGEST`. It does not depend on what exists.
 pub(crate) fn target(path: &str) -> Option<String> {
     let text = path.strip_prefix('/')?.trim_end_matches('/').replace("%3A", ":").replace("%40", "@");
-    let (name, reference) = domain::image_name::parse(&text).ok()?;
+    let short = ShortDigest::split(&text).filter(|(_, _, after)| after.is_empty());
+    let named = short.as_ref().map_or(text.as_str(), |(before, ..)| before.trim_end_matches('@'));
+    let (name, reference) = domain::image_name::parse(named).ok()?;
+    let reference = short.map(|(_, short, _)| short.to_string()).or(reference.map(|it| it.to_string()));
     let name = name.as_str();
     (name.split('/').next() != Some("console")).then(|| match reference {
-        Some(reference) => ui::image_url(name, &reference.to_string()),
+        Some(reference) => ui::image_url(name, &reference),
         None => ui::url(OPEN, &[("name", name)]),
     })
 }
@@ -78,6 +81,7 @@ mod tests {
         assert_eq!(target("/team/app/").unwrap(), "/console/open?name=team/app");
         assert_eq!(target("/team/app:v1").unwrap(), ui::image_url("team/app", "v1"));
         assert_eq!(target(&format!("/team/app:v1@{digest}")).unwrap(), ui::image_url("team/app", &digest));
+        assert_eq!(target("/team/app@sha256:aaaaaaaa").unwrap(), ui::image_url("team/app", "sha256:aaaaaaaa"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use domain::{Algorithm, Digest, RepositoryName, Revision, StoreId, Tag};
+use domain::{Algorithm, Digest, RepositoryName, Revision, ShortDigest, StoreId, Tag};
 use kv::database::prefix_end;
 
 use super::{Error, View};
@@ -210,6 +210,27 @@ impl View {
             }
         }
         Ok(None)
+    }
+    /// The matches among a repository's manifests, blob entries and trash. Each takes 2^32 hashes to make, so they are
+    /// few.
+    pub fn digests_starting_with(
+        &self,
+        repository: &RepositoryName,
+        short: &ShortDigest,
+    ) -> Result<BTreeSet<Digest>, Error> {
+        let mut digests = BTreeSet::new();
+        for space in [Space::Manifests, Space::BlobEntries, Space::TrashEntries] {
+            let start = KeyBuilder::new(space).repository(repository).build();
+            let prefix = [&start[..], &short.key_prefix()].concat();
+            let mut last: Option<Vec<u8>> = None;
+            while let Some((key, _)) = self.rows.entries_with_prefix(&prefix, last.as_deref(), 1)?.pop() {
+                let digest: Digest = parse_key(&key, start.len())?;
+                // In the trash, the digest's tags follow it.
+                last = Some([&start[..], &digest.to_key(), &[u8::MAX]].concat());
+                digests.extend(short.is_start_of(&digest).then_some(digest));
+            }
+        }
+        Ok(digests)
     }
     /// Lists up to `limit` of a subject's referrers.
     pub fn referrer_digests(

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use state::rows::Child;
 use state::view::{Error as StateError, View};
 
+use super::marks::BlockMark;
 use super::transfer::TransferQuery;
 use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
@@ -146,7 +147,10 @@ fn count_replicas(
     tree: ImageTree,
 ) -> Result<StoredStatus, StateError> {
     let state = Checker::new(view, conditions, name)?.image(digest)?;
+    let block = BlockMark::of(view, name, digest)?;
     let mut response = ImageStatusResponse {
+        blocked: block.reason,
+        partly_blocked: block.is_partial,
         availability: state.to_string(),
         revision: view.revision().0,
         digest: digest.to_string(),

@@ -14,6 +14,7 @@ use state::rows::Actions;
 use state::view::TagExpiry;
 use state::{Resource, View};
 
+use super::marks::BlockMark;
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
@@ -47,7 +48,8 @@ pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<Ta
         return Err(history::Error::Unknown { repository, tag }.into());
     }
     moves.truncate(visible);
-    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(context, &view, moves)? })
+    let moves = context.blocking(move |context| describe(context, &view, &repository, moves)).await?;
+    Ok(TagHistoryResponse { revision: as_of.revision.0, moves })
 }
 
 /// The history that the caller sees in the local state. It is empty for an unknown tag.
@@ -65,26 +67,37 @@ pub fn history_in(
         let stored = change.digest.map(|digest| view.manifest(repository, &digest)).transpose()?.flatten();
         moves.push(HistoryEntry { change, is_stored: stored.is_some() });
     }
-    Ok(TagHistoryResponse { revision: view.revision().0, moves: describe(context, view, moves)? })
+    Ok(TagHistoryResponse { revision: view.revision().0, moves: describe(context, view, repository, moves)? })
 }
 
-fn describe(context: &Context, view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Error> {
+fn describe(
+    context: &Context,
+    view: &View,
+    repository: &RepositoryName,
+    moves: Vec<HistoryEntry>,
+) -> Result<Vec<TagChange>, Error> {
     let regions = view.regions()?;
     let names: BTreeMap<RegionId, String> = regions.into_iter().map(|row| (row.id, row.name.to_string())).collect();
     let name_of = |region: RegionId| {
         let region = view.successor_of(region).unwrap_or(region);
         names.get(&region).cloned().unwrap_or_else(|| region.to_string())
     };
-    let to_api = |HistoryEntry { change, is_stored }: HistoryEntry| TagChange {
-        revision: change.revision.0,
-        digest: change.digest.map(|digest| digest.to_string()).unwrap_or_default(),
-        stored: is_stored,
-        at_ms: change.at_ms,
-        actor: context.visibility().actor(&change.actor).name.to_owned(),
-        actor_type: context.visibility().actor(&change.actor).type_name().to_owned(),
-        region: name_of(change.region),
+    let to_api = |HistoryEntry { change, is_stored }: HistoryEntry| {
+        let block =
+            change.digest.map(|digest| BlockMark::of(view, repository, digest)).transpose()?.unwrap_or_default();
+        Ok(TagChange {
+            revision: change.revision.0,
+            digest: change.digest.map(|digest| digest.to_string()).unwrap_or_default(),
+            stored: is_stored,
+            at_ms: change.at_ms,
+            actor: context.visibility().actor(&change.actor).name.to_owned(),
+            actor_type: context.visibility().actor(&change.actor).type_name().to_owned(),
+            region: name_of(change.region),
+            blocked: block.reason,
+            partly_blocked: block.is_partial,
+        })
     };
-    Ok(moves.into_iter().map(to_api).collect())
+    moves.into_iter().map(to_api).collect()
 }
 
 pub(crate) fn unknown_tag(context: &Context, repository: &RepositoryName, tag: &Tag) -> Error {

@@ -34,7 +34,6 @@ pub(crate) fn authorize_pull(context: &Context, repository: &str) -> Result<Repo
 #[boxed]
 pub async fn image(context: &Context, request: ShowImageRequest, wait: Duration) -> Result<ShowImageResponse, Error> {
     let mut shown = inventory::image(context, request).await?;
-    crate::images::deployments::redact(context, &mut shown.deployed);
     // The query has read a newer state than `context`.
     let is_allowed = may_pull(&context.refreshed()?, &shown.repository);
     // Security control: contents-need-pull

@@ -18,6 +18,8 @@ use super::replicas::{self, Replicas};
 use super::summary::Summarizer;
 use super::tree::Tree;
 use crate::error::TAGS_HINT;
+use crate::images::deployments;
+use crate::images::marks::BlockMark;
 use crate::images::transfer::TransferQuery;
 use crate::local::availability::conditions::Conditions;
 use crate::local::contents::source;
@@ -59,7 +61,9 @@ pub async fn image(context: &Context, request: ShowImageRequest) -> Result<ShowI
     }
     if let Some(image) = &mut response.image {
         image.platforms.extend(platforms.get(&image.digest).cloned());
+        deployments::redact(context, &mut image.deployed);
     }
+    deployments::redact(context, &mut response.deployed);
     Ok(response)
 }
 
@@ -106,7 +110,7 @@ fn read(
         partial: view.is_partly_fetched(&name, &digest)?,
         counting_since_ms: view.pulls_counted_since()?.unwrap_or(0),
         truncated: parents.len() > ITEMS_MAX,
-        deployed: crate::images::deployments::of_image(view, &name, &digest)?,
+        deployed: deployments::of_image(view, &name, &digest)?,
         blocked: view.block_of(&digest)?.map(|block| block.reason).unwrap_or_default(),
         ..ShowImageResponse::default()
     };
@@ -174,7 +178,10 @@ impl Details<'_> {
         let layers_max = LAYERS_MAX - self.response.manifests.iter().map(|shown| shown.layers.len()).sum::<usize>();
         self.response.truncated |= document.layers.len() > layers_max;
         let media_type = tree.manifests.get(&digest).map_or(&descriptor.media_type, |(row, _)| &row.media_type);
+        let block = BlockMark::of(self.summarizer.reader.view, self.summarizer.reader.repository, digest)?;
         let manifest = ImageManifest {
+            blocked: block.reason,
+            partly_blocked: block.is_partial,
             digest: digest.to_string(),
             platform,
             media_type: format!("{media_type:.255}"),

@@ -13,6 +13,7 @@ use super::page::{Page, PageRequest, SortKey, check_choice, is_match, parse_quer
 use super::query::{self, require_repository};
 use super::summary::{LISTED_TAGS_MAX, Summarizer};
 use super::{folding, version_order};
+use crate::images::deployments;
 use crate::images::tags::describe_expiry;
 use crate::local::inventory_index::index::TagEntry;
 use crate::{Context, Error};
@@ -58,6 +59,7 @@ pub async fn tags(context: &Context, request: ListTagsRequest) -> Result<ListTag
     let platforms = services.inventory.platforms.resolve(&services.blobs, &services.replication, configs).await;
     for image in response.items.iter_mut().flat_map(|tag| &mut tag.image) {
         image.platforms.extend(platforms.get(&image.digest).cloned());
+        deployments::redact(context, &mut image.deployed);
     }
     Ok(response)
 }
@@ -145,6 +147,7 @@ pub async fn images(context: &Context, request: ListImagesRequest) -> Result<Lis
     let platforms = services.inventory.platforms.resolve(&services.blobs, &services.replication, configs).await;
     for image in &mut response.items {
         image.platforms.extend(platforms.get(&image.digest).cloned());
+        deployments::redact(context, &mut image.deployed);
     }
     Ok(response)
 }

@@ -4,9 +4,11 @@ use boxed::boxed;
 use domain::Algorithm;
 use proto::admin::{SearchRequest, SearchResponse, SearchResult};
 use state::View;
+use state::view::tag_subject;
 
 use super::page::{PageRequest, SortKey, check_choice, is_match, parse_prefix, parse_query};
 use super::query;
+use crate::images::marks::BlockMark;
 use crate::local::inventory_index::index::{Index, ManifestEntry, Repository, ShortDigest, TagEntry};
 use crate::parse::parse_repository;
 use crate::{Context, Error};
@@ -26,6 +28,7 @@ struct DigestPrefix<'a> {
 
 impl<'a> DigestPrefix<'a> {
     fn parse(text: &'a str) -> Option<Self> {
+        let text = text.strip_suffix('…').unwrap_or(text);
         let (algorithm, hex) = match text.split_once(':') {
             Some((name, hex)) => (Some(Algorithm::parse(name).ok()?), hex),
             None => (None, text),
@@ -87,6 +90,8 @@ enum Rank {
     PartOfTag,
     Manifest,
     Blob,
+    /// A tag such as `sha256-….sig`, whose name has the digest that is searched for.
+    Attachment,
 }
 
 enum Hit<'a> {
@@ -148,7 +153,14 @@ fn find<'a>(
     if let Some(text) = terms.tag {
         for tag in entry.tags.iter().filter(|tag| is_match(tag.name.as_str(), text)) {
             let name = tag.name.as_str().as_bytes();
-            report(if name.len() == text.len() { Rank::Tag } else { Rank::PartOfTag }, name, Hit::Tag(tag));
+            let rank = if name.len() == text.len() {
+                Rank::Tag
+            } else if DigestPrefix::parse(text).is_some() && tag_subject(&tag.name).is_some() {
+                Rank::Attachment
+            } else {
+                Rank::PartOfTag
+            };
+            report(rank, name, Hit::Tag(tag));
         }
     }
     if let Some(prefix) = &terms.manifest {
@@ -180,7 +192,11 @@ fn describe(
     let is_found = wanted.zip(digest).is_none_or(|(DigestPrefix { algorithm, hex, .. }, digest)| {
         digest.hex().starts_with(hex) && algorithm.is_none_or(|algorithm| algorithm == digest.algorithm())
     });
+    let manifest = digest.filter(|_| !matches!(hit, Hit::Blob));
+    let block = manifest.map(|digest| BlockMark::of(view, &name, digest)).transpose()?.unwrap_or_default();
     Ok(is_found.then(|| SearchResult {
+        blocked: block.reason,
+        partly_blocked: block.is_partial,
         kind: kind.to_owned(),
         repository: name.to_string(),
         tag: if let Hit::Tag(tag) = hit { Some(tag.name.to_string()) } else { None },
@@ -199,7 +215,7 @@ mod tests {
         for text in ["", "sha256:", "sha256:+1", "md5:ab", "decade", "éééééééééééééééééé"] {
             assert_eq!(DigestPrefix::parse(text), None, "{text}");
         }
-        for text in ["sha256:a", "abababa", &"ab".repeat(32)] {
+        for text in ["sha256:a", "sha256:abab…", "abababa", &"ab".repeat(32)] {
             let prefix = DigestPrefix::parse(text).unwrap();
             assert!(prefix.is_start_of(&[0xab; 16]) && !prefix.is_start_of(&[0xba; 16]), "{text}");
         }

@@ -13,6 +13,8 @@ use super::document::Document;
 use super::query::pull_totals;
 use super::tree::{Reader, Tree};
 use crate::Visibility;
+use crate::images::deployments;
+use crate::images::marks::BlockMark;
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::local::inventory_index::bundles::Bundles;
@@ -20,6 +22,7 @@ use crate::local::inventory_index::platforms::Configs;
 
 pub(super) const LISTED_TAGS_MAX: usize = 10;
 const PLATFORMS_MAX: usize = 20;
+const REPORTERS_MAX: usize = 10;
 
 pub(super) struct Summarizer<'a> {
     pub(super) reader: Reader<'a>,
@@ -91,7 +94,7 @@ impl<'a> Summarizer<'a> {
         Ok(())
     }
 
-    /// `tree` is `None` for an image that is too large to measure.
+    /// `tree` is `None` for an image that is too large to measure. The caller must redact `deployed`.
     pub(super) fn summarize(
         &mut self,
         digest: Digest,
@@ -105,7 +108,11 @@ impl<'a> Summarizer<'a> {
         let attached = attachments::find(&mut self.reader, digest, &document)?;
         let tags = view.tags_of(repository, &digest, tags_max + 1)?;
         let state = tree.map(|_| self.checker.image(digest)).transpose()?;
+        let block = BlockMark::of(view, repository, digest)?;
         Ok(ImageSummary {
+            blocked: block.reason,
+            partly_blocked: block.is_partial,
+            deployed: deployments::of_image(view, repository, &digest)?.into_iter().take(REPORTERS_MAX).collect(),
             availability: state.map(|state| state.to_string()).unwrap_or_default(),
             digest: digest.to_string(),
             kind: document.kind().to_owned(),

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use state::Resource;
 
+use crate::images::marks::BlockMark;
 use crate::images::tags::unknown_tag;
 use crate::resources::deletions::TagInput;
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagHistoryResponse};
@@ -20,6 +21,10 @@ pub struct TagTarget {
     pub expiry: String,
     /// Set if `expiry` is `due` or `scheduled`.
     pub expires_at_ms: Option<u64>,
+    /// The reason, if the image is blocked.
+    pub blocked: String,
+    /// The image is an index that is not blocked itself, but lists a blocked image.
+    pub partly_blocked: bool,
     /// The version, for a conditional rollback or deletion.
     pub etag: Option<String>,
 }
@@ -36,6 +41,7 @@ pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error>
         let unknown = || unknown_tag(context, &repository, &tag);
         let row = context.view().tag(&repository, &tag)?.ok_or_else(unknown)?;
         let digest = row.digest.to_string();
+        let block = BlockMark::of(context.view(), &repository, row.digest)?;
         let outlook = context.view().tag_outlooks(&repository, &[(tag.clone(), row)])?.pop().ok_or_else(unknown)?;
         let (expiry, expires_at_ms) = crate::images::tags::describe_expiry(outlook.expiry);
         Ok(TagTarget {
@@ -44,6 +50,8 @@ pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error>
             immutable: outlook.is_immutable,
             expiry: expiry.to_owned(),
             expires_at_ms,
+            blocked: block.reason,
+            partly_blocked: block.is_partial,
             etag: context.etag(&Resource::Tag(repository, tag))?,
         })
     };
