@@ -18,7 +18,7 @@ use crate::commands::{CliCommand, GROUPS, setup};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
-use crate::output::errln;
+use crate::output::{errln, shell_word};
 
 /// The commands that `--help` leads with.
 const EVERYDAY: [(&str, &str); 12] = [
@@ -64,6 +64,7 @@ pub(crate) struct Arguments {
 pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
     let mut saved = ConfigDirectory::find().map(|home| home.current_endpoints()).unwrap_or_default();
     saved.retain(|endpoint| registry::endpoint(endpoint).is_ok());
+    let drill = if saved.is_empty() { None } else { setup::local_drill() };
     if saved.is_empty() {
         saved.extend(setup::installed_node());
     }
@@ -71,8 +72,20 @@ pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
     let words = Vec::from_iter(std::env::args_os());
     let raw = references::with_raw_names(command.clone()).try_get_matches_from(&words).unwrap_or_else(exit);
     accept_insecure(raw.get_flag("insecure"));
+    if let Some(drill) = drill.filter(|_| uses_default_endpoint(&raw)) {
+        let message = "this machine has a restore drill, but the saved endpoints lead to the real cluster";
+        let hint = format!("add --endpoint {} for the drill, or name a node of the real cluster", shell_word(&drill));
+        return Err(Failure::usage(message, hint));
+    }
     let words = references::rewrite(&command, &raw, &words).await?;
     Ok(try_parse(command, words.into_iter()).unwrap_or_else(exit))
+}
+
+fn uses_default_endpoint(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, inner)) => uses_default_endpoint(inner),
+        None => matches.value_source("endpoints") == Some(ValueSource::DefaultValue),
+    }
 }
 
 fn exit<T>(error: clap::Error) -> T {

@@ -11,10 +11,14 @@ use crate::config::{self, Config, LoadMode, Source};
 use crate::output::{CommandResult, confirm, fail, print};
 use crate::server::consensus_config;
 use crate::telemetry::Traces;
-use crate::{backup, installed, log_dump, recover, seal, store};
+use crate::{backup, installed, log_dump, maintenance_job, recover, seal, store};
 
 pub(crate) fn run(command: NodeCommand) -> CommandResult {
     let load = |file: &ConfigFile| open_node(file, true);
+    let load_once = |file: &ConfigFile| {
+        let config = load(file)?;
+        maintenance_job::ensure_first_run(&config).map(|()| config)
+    };
     // With `--config`, these commands may be given files that only root can read.
     let load_as_caller = |file: &ConfigFile| open_node(file, file.config.is_none());
     match command {
@@ -34,8 +38,8 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             let target = load_as_caller(&ConfigFile { config: Some(to), ..file })?;
             store::relocate(&config, &target, finish, leave_unreadable)?;
         }
-        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
-        NodeCommand::Store(StoreCommand::Adopt { file, yes }) => store::adopt(&load(&file)?, yes)?,
+        NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load_once(&file)?, replace)?,
+        NodeCommand::Store(StoreCommand::Adopt { file, yes }) => store::adopt(&load_once(&file)?, yes)?,
         NodeCommand::Compact(file) => {
             let files = bootstrap::compact(&consensus_config(&load(&file)?, SealKeys::default()))
                 .map_err(|error| fail(error, "no data was lost; fix the cause and retry"))?;
@@ -44,12 +48,12 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             }
         }
         NodeCommand::Recover { file, yes } => {
-            let config = load(&file)?;
+            let config = load_once(&file)?;
             confirm(yes, "--yes", RECOVER_WARNING)?;
             print(&recover::recover(&config)?);
         }
         NodeCommand::Reset { file, yes } => {
-            let config = load(&file)?;
+            let config = load_once(&file)?;
             confirm(yes, "--yes", RESET_WARNING)?;
             print(&recover::reset(&config, installed::is_service(&file.source_or_installed()))?);
         }

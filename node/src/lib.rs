@@ -15,6 +15,7 @@
 //! server                           starts the services and bootstraps the node
 //! backup                           scheduled metadata backups
 //! rejoin                           the join commands that offline commands print
+//! maintenance_job                  keeps a Job of the Helm chart from running twice
 //! installed                        hints and privileges on a machine with the package
 //! output                           terminal output of commands
 //! cluster_cert                     the cluster-managed TLS certificate and its ACME renewal
@@ -24,7 +25,7 @@
 //! capacity                         default limits from the memory and descriptors of the process
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
-//! peer_probe                       asks another node whether it has a cluster
+//! peer_probe                       asks other nodes whether they have a cluster
 //! file_modes                       permissions of stored files
 //! arguments                        the command line
 //! config, swappable                configuration; values replaced at runtime
@@ -48,6 +49,7 @@ pub mod health;
 mod injected_bug;
 mod installed;
 mod log_dump;
+mod maintenance_job;
 mod node_admin;
 mod output;
 mod peer_probe;

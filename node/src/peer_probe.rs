@@ -1,10 +1,13 @@
 //! Probes a peer port over a new connection, and names the cause of a failure.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use domain::ClusterId;
+use futures_util::future::join_all;
 use proto::admin::{AdminClient, HelloRequest, HelloResponse};
 use tls::{HandshakeFailure, PeerDialer};
 use tonic::Status;
@@ -49,14 +52,28 @@ pub(crate) fn instance_id() -> Bytes {
 
 pub(crate) async fn hello(address: &str) -> Result<HelloResponse, ProbeError> {
     let client = connect(address, None).await?;
-    call(TIMEOUT, client.hello(HelloRequest { instance: instance_id() })).await
+    call(TIMEOUT, client.hello(HelloRequest { instance: instance_id(), ..HelloRequest::default() })).await
+}
+
+/// The nodes at `addresses` that are members of `cluster`, or are too old to tell. The answers are not authenticated.
+pub(crate) async fn find_members(cluster: ClusterId, addresses: BTreeSet<String>) -> Vec<(String, HelloResponse)> {
+    let probes = addresses.into_iter().map(|address| async move {
+        let request = HelloRequest { instance: instance_id(), cluster: Bytes::copy_from_slice(cluster.as_bytes()) };
+        let probe = async { call(TIMEOUT, connect(&address, None).await?.hello(request)).await };
+        let response = tls::resolver::timeout(2 * TIMEOUT, probe).await.ok()?.ok()?;
+        is_member(&response).then_some((address, response))
+    });
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
+fn is_member(response: &HelloResponse) -> bool {
+    response.is_in_cluster.or(response.is_member).unwrap_or(true)
 }
 
 /// True only if the node at `address` says that it belongs to no cluster, and false if it has joined one. Needs no
 /// credentials, so the answer is not authenticated.
 pub(crate) async fn is_uninitialized(address: &str) -> Result<bool, String> {
-    let client = connect(address, None).await.map_err(|error| error.to_string())?;
-    match call(TIMEOUT, client.hello(HelloRequest { instance: instance_id() })).await {
+    match hello(address).await {
         Ok(HelloResponse { is_same_instance: true, .. }) => Err("the address leads to this node itself".to_owned()),
         Ok(HelloResponse { is_member: Some(is_member), .. }) => Ok(!is_member),
         Ok(_) => Err("the node is starting or joining".to_owned()),
@@ -105,5 +122,24 @@ fn classify(error: &(dyn std::error::Error + 'static)) -> ProbeError {
             ProbeError::NoRoute
         }
         _ => ProbeError::WrongProtocol,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_node_counts_as_a_member_unless_it_has_no_cluster() {
+        for (is_in_cluster, has_cluster, expected) in [
+            (Some(true), Some(true), true),
+            (Some(false), Some(true), false),
+            (None, Some(true), true),
+            (None, None, true),
+            (None, Some(false), false),
+        ] {
+            let response = HelloResponse { is_in_cluster, is_member: has_cluster, ..HelloResponse::default() };
+            assert_eq!(is_member(&response), expected, "{response:?}");
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! The disaster recovery commands `longshore-node recover`, `restore` and `reset`, which run on a stopped node.
 
+mod running_nodes;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -63,6 +65,7 @@ fn config_for_new_incarnation(config: &Config) -> CommandResult<consensus::Confi
 pub(crate) fn recover(config: &Config) -> CommandResult<String> {
     let hint =
         "run `cluster-cli recover` to find the most up-to-date surviving node; stop it, then run this on its machine";
+    running_nodes::check_recovery(config)?;
     let mut findings = Findings::default();
     let recovered = bootstrap::recover(&config_for_new_incarnation(config)?, &mut |view, batch| {
         findings.prepare(config, view, batch)
@@ -90,8 +93,8 @@ pub(crate) fn restore(
     let restored = bootstrap::restore(
         &config_for_new_incarnation(config)?,
         backup,
-        region,
-        member,
+        (region, member),
+        &|cluster, addresses| running_nodes::check_restore(config, cluster, addresses),
         format_store(config),
         |sealed| open_keys(keys, sealed),
         &mut |view, batch| findings.prepare(config, view, batch),
@@ -148,6 +151,7 @@ pub(crate) fn reset(config: &Config, is_service: bool) -> CommandResult<String> 
         "stop the node first, and pass its configuration with --config"
     };
     let sudo = if is_service { "sudo " } else { "" };
+    running_nodes::check_reset(config)?;
     let reset = bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| fail(error, hint))?;
     let former = reset.former.as_ref();
     let region = former.map_or("REGION", |it| it.region.as_str());

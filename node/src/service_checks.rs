@@ -1,6 +1,7 @@
 //! Runs the background checks that readiness depends on: both volumes, the siblings and the other regions.
 
 mod current_node;
+mod former_nodes;
 mod reports;
 mod siblings;
 
@@ -29,6 +30,7 @@ pub(crate) fn start(services: Arc<Services>, config: Arc<Config>, tasks: &Tasks)
             () = report_blob_stalls(&services) => {}
             () = siblings::watch(&services, &config) => {}
             () = current_node::watch(&services, &config) => {}
+            () = former_nodes::watch(&services, &config) => {}
         }
     });
 }

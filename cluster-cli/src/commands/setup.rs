@@ -82,6 +82,14 @@ pub(crate) fn installed_node() -> Option<String> {
     (may_exist(config.socket()) || may_exist(config.data().join("identity"))).then(|| config.endpoint())
 }
 
+/// The admin socket of a restore drill, in a configuration that `longshore-node` would find here.
+pub(crate) fn local_drill() -> Option<String> {
+    let installed = env_path("LONGSHORE_HOME").is_none().then(|| PathBuf::from(CONFIG_PATH));
+    let files = [env_path("LONGSHORE_CONFIG"), Some("node.toml".into()), installed].into_iter().flatten();
+    let mut configs = files.filter_map(|file| NodeConfig::parse(&std::fs::read_to_string(file).ok()?).ok());
+    configs.find(|config| config.data().join("drill").exists()).map(|config| config.endpoint())
+}
+
 fn plan(machine: &Machine, args: &SetupArgs, service: &Service, region: &str) -> Result<NodeConfig, Failure> {
     let local = address::choose(&address::interfaces()?, args.address, args.public_address)?;
     if args.public_address.is_none() && dns_check::is_private(local) {

@@ -22,6 +22,9 @@ impl Config {
     /// Forbids outbound connections for the rest of the process, and drops the destinations that production uses.
     pub(crate) fn enter_drill(&mut self) {
         tls::drill::activate();
+        // Clients would follow these to the real node, for example to fetch a token.
+        self.http.public_url = None;
+        self.peer.address = None;
         self.storage.blobs = None;
         self.storage.bucket = None;
         self.backup.bucket = None;

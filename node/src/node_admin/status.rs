@@ -48,6 +48,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());
         status.problems.extend(backups.problem.map(|text| ProblemCode::BackupFailing.with(text)));
         let checks = &services.checks;
+        status.problems.extend(checks.separate_nodes.lock().iter().map(|text| ProblemCode::SplitBrain.with(text)));
         let unapplied = checks.settings_error.lock().clone();
         status.warnings.extend(unapplied.map(|text| ProblemCode::SettingsNotApplied.with(text)));
         let scaled = checks.scaled_below_members.lock().clone().filter(|_| services.metadata.quorum().has_quorum);

@@ -61,7 +61,7 @@ pub(super) async fn measure_loss(address: &str, dialer: PeerDialer) -> TcpStats 
     let send = |_| async {
         let client = connect(address, Some(dialer.clone().counted_in(sockets.clone()))).await.ok()?;
         for _ in 0..LOSS_REQUESTS {
-            let request = client.hello(HelloRequest { instance: THREE_PACKETS });
+            let request = client.hello(HelloRequest { instance: THREE_PACKETS, ..HelloRequest::default() });
             let Ok(Ok(_)) = tokio::time::timeout_at(deadline, request).await else { break };
         }
         Some(client)

@@ -7,7 +7,7 @@ use admin::types::{Finding, HelloRequest, HelloResponse, JoinPeer, ProbeJoinRequ
 use admin::{Error, ErrorKind, Services};
 use bytes::Bytes;
 use consensus::{ReadConsistency, bootstrap};
-use domain::NodeId;
+use domain::{ClusterId, NodeId};
 use state::outcome::InvalidCommand;
 use state::rows::{self, TokenPurpose};
 use tls::{Caller, verify_token_proof};
@@ -29,7 +29,33 @@ pub(crate) fn hello(server: &Server, request: &HelloRequest) -> HelloResponse {
         Phase::Unjoined => bootstrap::read_member_id(&server.config().storage.data).ok().map(|id| id.is_some()),
         _ => None,
     };
-    HelloResponse { is_member, is_same_instance: request.instance == instance_id() }
+    let cluster = ClusterId::from_slice(&request.cluster).filter(|_| !tls::drill::is_active());
+    let membership = cluster.map(|cluster| describe_membership(server, cluster)).unwrap_or_default();
+    HelloResponse {
+        is_member,
+        is_same_instance: request.instance == instance_id(),
+        is_in_cluster: membership.is_in_cluster.or(Some(false)),
+        ..membership
+    }
+}
+
+/// Empty unless this node is a member of `cluster`.
+fn describe_membership(server: &Server, cluster: ClusterId) -> HelloResponse {
+    let Some(services) = server.phase.get().services() else {
+        let local = bootstrap::read_local_node(&server.config().storage.data).ok().flatten();
+        return HelloResponse { is_in_cluster: local.map(|it| it.cluster == cluster), ..HelloResponse::default() };
+    };
+    let metadata = &services.metadata;
+    if metadata.identity().cluster != cluster || metadata.removal().is_some() {
+        return HelloResponse::default();
+    }
+    HelloResponse {
+        is_in_cluster: Some(true),
+        incarnation: metadata.incarnation().0,
+        node: metadata.identity().node.0,
+        voters: metadata.voters().into_iter().map(|node| node.0).collect(),
+        ..HelloResponse::default()
+    }
 }
 
 pub(crate) async fn probe_join(
@@ -123,7 +149,8 @@ async fn dial_back(server: &Server, nodes: &[rows::Node], address: &str, instanc
     // An interrupted join keeps its id, for which `peer.via` may name another address.
     let may_resume = nodes.iter().any(|node| !node.removed && node.peer_address == address);
     let is_certain = !may_resume || config.peer.via.0.is_empty();
-    let response = async { call(TIMEOUT, connect(target, None).await?.hello(HelloRequest { instance })).await };
+    let request = HelloRequest { instance, ..HelloRequest::default() };
+    let response = async { call(TIMEOUT, connect(target, None).await?.hello(request)).await };
     let failure = match response.await {
         Ok(HelloResponse { is_same_instance: true, .. }) => return findings::reachable(target),
         // Do not pass on what another server said.

@@ -51,7 +51,7 @@ pub use bucket::{
 pub use disk::format::{FormatError, can_format, format, identify, make_prefixes, relabel, wipe};
 pub use disk::{Reserve, VolumeFault, VolumeProbe, Watermark};
 pub use handle::Handle;
-pub use handle::watermark::{clear_watermark, newest_incarnation};
+pub use handle::watermark::{clear_watermark, find_bucket_user, newest_incarnation};
 pub use hash::{ChunkHashes, chunk_count, proof_bytes, prove_slice};
 pub use migration::{Cutover, MigrationProgress, MigrationReport, StorageLocation, move_store};
 pub use store::{Config, OpenError};

@@ -49,7 +49,8 @@ use self::identity_file::IdentityFile;
 pub use self::intent::has_unfinished_init;
 use self::leftover::LeftoverFiles;
 pub use self::recover::{
-    BACKUP_TRAILER_BYTES, PrepareState, RecoveryReport, ResetReport, has_siblings, recover, reset, restore,
+    BACKUP_TRAILER_BYTES, CheckCluster, PrepareState, RecoveryReport, ResetReport, has_siblings, read_peer_addresses,
+    recover, reset, restore,
 };
 pub use self::unconfirmed::UnconfirmedMarker;
 use crate::model::Config;
@@ -263,6 +264,8 @@ fn store_applicant(view: &View, member: MemberId) -> Result<StoreApplicant, Erro
 /// The node that a data directory belongs to, with the names that it needs to rejoin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalNode {
+    pub cluster: ClusterId,
+    pub incarnation: Incarnation,
     pub node: NodeId,
     pub region: RegionName,
     pub member: MemberName,
@@ -276,7 +279,8 @@ pub fn read_member_id(data: &Path) -> Result<Option<MemberId>, Error> {
 /// Returns `None` if the data directory is uninitialized. Blocking.
 pub fn read_local_node(data: &Path) -> Result<Option<LocalNode>, Error> {
     let Some(identity) = identity_file::read(data)? else { return Ok(None) };
-    Ok(Some(LocalNode { node: identity.node, region: identity.region_name, member: identity.member_name }))
+    let IdentityFile { cluster, incarnation, node, region_name: region, member_name: member, .. } = identity;
+    Ok(Some(LocalNode { cluster, incarnation, node, region, member }))
 }
 
 fn node_name(identity: &IdentityFile) -> NodeName {

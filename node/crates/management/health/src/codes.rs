@@ -148,6 +148,8 @@ problem_codes! {
         LoginRejected = "login_rejected": "Another registry rejects the login of an upstream, an import or a mirror.",
             "Another registry rejects the login" =>
                 "Cached and copied images stay. Set the login again with `--replace --username NAME`.";
+        SplitBrain = "split_brain": "A node from before a restore or recovery serves as a separate registry.",
+            "A second copy of the registry is running" => "Save the images that only it has, then stop and reset it.";
         BackupFailing = "backup_failing": "The node's last scheduled backup failed.",
             "Backups are failing" => "Check the free space and permissions of the backup destination.";
     }

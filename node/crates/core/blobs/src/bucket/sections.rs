@@ -1,8 +1,9 @@
 //! Finds the other stores in a shared bucket.
 
 use std::io;
+use std::time::Duration;
 
-use domain::{Incarnation, MemberId};
+use domain::{ClusterId, Incarnation, MemberId, NodeId};
 use futures_util::TryStreamExt as _;
 use object_store::ObjectStore as _;
 
@@ -10,6 +11,10 @@ use super::ownership::read_marker;
 use super::{Bucket, to_io_error, watermark};
 use crate::disk::{StoreMarker, Watermark};
 use crate::model::{BucketSection, SectionContents};
+
+/// A node reads its watermark every two seconds, and confirms its claim with the leader before it answers.
+const ANSWER_POLLS: usize = 8;
+const ANSWER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Bucket {
     fn other_sections(&self) -> io::Result<Vec<(Bucket, StoreMarker)>> {
@@ -25,6 +30,32 @@ impl Bucket {
             }
         }
         Ok(others)
+    }
+
+    /// Enters an unknown host in each watermark of `cluster`. A running node answers by writing its own again.
+    pub(crate) fn find_user(&self, cluster: ClusterId) -> io::Result<Option<NodeId>> {
+        if read_marker(self)?.is_none_or(|marker| marker.cluster != cluster) {
+            return Ok(None);
+        }
+        let host = u64::from_le_bytes(runtime::random::bytes());
+        let others = self.other_sections()?.into_iter().map(|(section, _)| section);
+        let mut challenged = Vec::new();
+        for section in others.chain([self.clone()]) {
+            // No process has written a watermark without a node.
+            if let Some(found) = watermark::read(&section)?.filter(|found| found.node != NodeId::default()) {
+                watermark::write(&section, Watermark { host, ..found })?;
+                challenged.push((section, found));
+            }
+        }
+        for _ in (0..ANSWER_POLLS).filter(|_| !challenged.is_empty()) {
+            std::thread::sleep(ANSWER_POLL_INTERVAL);
+            for (section, before) in &challenged {
+                if let Some(answer) = watermark::read(section)?.filter(|found| found.host != host && found != before) {
+                    return Ok(Some(answer.node));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// See [`crate::Handle::supersede_other_sections`].

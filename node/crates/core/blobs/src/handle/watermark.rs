@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use boxed::boxed;
-use domain::Incarnation;
+use domain::{ClusterId, Incarnation, NodeId};
 
 use super::Handle;
 use crate::bucket::{BucketConfig, run_on_new_thread};
@@ -67,6 +67,11 @@ pub fn newest_incarnation(root: &Path, bucket: Option<&BucketConfig>) -> io::Res
         None => Watermark::read_file(&Layout::new(root).watermark())?,
     };
     Ok(found.unwrap_or_default().incarnation)
+}
+
+/// A running node of `cluster` that uses this bucket or a section of it. Blocks for some seconds.
+pub fn find_bucket_user(config: &BucketConfig, cluster: ClusterId) -> io::Result<Option<NodeId>> {
+    run_on_new_thread(config, move |bucket, _| bucket.find_user(cluster))
 }
 
 /// Hands a formatted store to a node that joins, whichever metadata used it before. Blocks.

@@ -67,6 +67,9 @@ pub struct RecoveryReport {
 /// Reads and changes the state before the new incarnation can start. It runs again if the command is repeated.
 pub type PrepareState<'a> = &'a mut dyn FnMut(&View, &mut Batch) -> Result<(), Box<dyn std::error::Error>>;
 
+/// Gets the cluster of a backup and the peer addresses of its nodes. An error stops the restore.
+pub type CheckCluster<'a> = &'a dyn Fn(ClusterId, BTreeMap<NodeId, String>) -> Result<(), String>;
+
 /// Makes this stopped node the only voter of a new incarnation. Blocking.
 ///
 /// Fails with `Identity` if the node is uninitialized, removed or diverged, and with `Storage` if its files are in use
@@ -96,6 +99,22 @@ pub fn has_siblings(config: &Config) -> Result<bool, Error> {
     let view = View::new(state.read().map_err(storage_error)?, Revision(0), Freshness::Local);
     let siblings = view.siblings(identity.member).map_err(storage_error)?;
     Ok(siblings.iter().any(|sibling| sibling.state != rows::MemberState::Leaving))
+}
+
+/// The peer addresses that a stopped node knows, including its own. Its state may be corrupt. Blocking.
+pub fn read_peer_addresses(config: &Config) -> Result<BTreeMap<NodeId, String>, Error> {
+    ensure_stopped(config)?;
+    let saved = address_book::read(&config.data);
+    if !saved.is_empty() {
+        return Ok(saved);
+    }
+    let Ok([(state, _), _log]) = lock_databases(config) else { return Ok(saved) };
+    let nodes = state.read().ok().and_then(|rows| View::new(rows, Revision(0), Freshness::Local).nodes().ok());
+    Ok(peer_addresses(&nodes.unwrap_or_default()))
+}
+
+fn peer_addresses(nodes: &[rows::Node]) -> BTreeMap<NodeId, String> {
+    nodes.iter().filter(|node| !node.removed).map(|node| (node.id, node.peer_address.clone())).collect()
 }
 
 /// Uses Unix time in seconds, so that two recoveries get different incarnations even from the same backup.
@@ -248,15 +267,16 @@ fn write_keys(config: &Config, view: &View, next: &IdentityFile, cluster_keys: V
 /// Rebuilds a cluster from a backup, as the node of a member of `region`. `member` may be omitted if only one has a
 /// node, or if it has the region's name. Keeps an existing blob store of the same cluster. Blocking.
 ///
-/// `open_keys` receives the backup's encrypted keys, if any, and returns the keys to restore.
+/// `open_keys` receives the backup's encrypted keys, if any, and returns the keys to restore. `check` runs before the
+/// blob store is touched.
 ///
 /// Fails with `AlreadyMember` or `Identity` if the data directory already holds a node, with `Refused` if the backup is
 /// corrupt or lacks the member, and with `Storage` if the disk fails.
 pub fn restore(
     config: &Config,
     backup: &Path,
-    region: &RegionName,
-    member: Option<&MemberName>,
+    (region, member): (&RegionName, Option<&MemberName>),
+    check: CheckCluster<'_>,
     format: FormatStore,
     open_keys: impl FnOnce(Option<&[u8]>) -> Result<Vec<ClusterKey>, String>,
     prepare: PrepareState<'_>,
@@ -286,6 +306,11 @@ pub fn restore(
     let nodes = view.nodes().map_err(storage_error)?;
     let regions = view.regions().map_err(storage_error)?;
     let (row, node) = select_member(&regions, &nodes, region, member).map_err(refused)?;
+    if let Err(detail) = check(meta.cluster, peer_addresses(&nodes)) {
+        // The directory must still be able to join the cluster.
+        [state_path(config), marker].iter().try_for_each(std::fs::remove_file).map_err(storage_error)?;
+        return Err(Error::Refused { detail });
+    }
     let applicant = store_applicant(&view, row.id)?;
     let store = format(meta.cluster, applicant).map_err(|detail| Error::Storage { detail })?.id;
     if let Some(other) = view.store(store).map_err(storage_error)?.filter(|store| store.member != row.id) {

@@ -59,6 +59,8 @@ pub struct ServiceChecks {
     pub settings_error: Mutex<Option<String>>,
     /// The cause and the remedy, if the region has fewer pods than members.
     pub scaled_below_members: Mutex<Option<String>>,
+    /// Describes each running node of another incarnation that still serves clients.
+    pub separate_nodes: Mutex<Vec<String>>,
 }
 
 impl ServiceChecks {

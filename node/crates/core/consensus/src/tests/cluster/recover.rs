@@ -106,8 +106,8 @@ pub(super) fn restore(node: &TestNode, backup: &Path, region: &str) -> Result<Re
     bootstrap::restore(
         &node.config,
         backup,
-        &region,
-        None,
+        (&region, None),
+        &|_, _| Ok(()),
         Box::new(move |_, _| Ok(store.into())),
         |_| Ok(Vec::new()),
         &mut |_, _| Ok(()),

@@ -188,7 +188,8 @@ async fn recover_and_restore_keep_the_grouping() {
             Ok(store.into())
         });
         let config = &nodes[0].config;
-        bootstrap::restore(config, &backup, &paris, member.as_ref(), format, |_| Ok(Vec::new()), &mut |_, _| Ok(()))
+        let selected = (&paris, member.as_ref());
+        bootstrap::restore(config, &backup, selected, &|_, _| Ok(()), format, |_| Ok(Vec::new()), &mut |_, _| Ok(()))
     };
     for (member, advice) in [(None, "--member with one of: paris-1, paris-2"), (Some("paris-2"), "--member paris-1")] {
         let error = restore(member).unwrap_err().to_string();
