@@ -64,14 +64,14 @@ mod wait;
 
 use clap::Subcommand;
 
-use self::activity::{audit, events, webhook};
+use self::activity::{audit, events, pulls, webhook};
 use self::policies::{apply, gc, policy};
 use crate::{CommonArgs, Endpoints, Failure};
 
 /// The sections of `--help` and of the CLI reference. Every command belongs to exactly one.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster setup", &["dev", "init", "token", "join", "leave", "merge-region"]),
-    ("Monitoring", &["status", "regions", "events", "audit", "refusals", "webhook", "bench"]),
+    ("Monitoring", &["status", "regions", "events", "audit", "pulls", "refusals", "webhook", "bench"]),
     (
         "Images and policies",
         &[
@@ -142,7 +142,9 @@ pub(crate) enum CliCommand {
     Login(login::Login),
     /// End the login of a registry account on this machine
     Logout(login::account::Logout),
-    /// List refused pushes, with their reasons
+    /// List who pulled an image, in all regions
+    Pulls(pulls::Pulls),
+    /// List refused pushes and pulls, with their reasons
     Refusals(account::Refusals),
     /// Regain owner access after all operator keys are lost (run on a node's machine)
     RecoverAdmin(operator::RecoverAdmin),
@@ -293,6 +295,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::RotateKeys(options) => rotate_keys::rotate_keys(options).await,
         CliCommand::Whoami(options) => login::whoami(options).await,
         CliCommand::Logout(options) => login::account::logout(options).await,
+        CliCommand::Pulls(options) => pulls::run(options).await,
         CliCommand::Refusals(options) => account::refusals(options).await,
         CliCommand::Login(options) => login::login(options).await,
         CliCommand::Audit(options) => audit::audit(*options).await,

@@ -411,7 +411,11 @@ pub async fn drain(server: &Server, groups: &TaskGroups) {
     }
     let handover = async {
         if let Some(services) = server.phase.get().services() {
-            tokio::join!(services.registry.flush_pull_counts(), services.events.sites().flush());
+            tokio::join!(
+                services.registry.flush_pull_counts(),
+                services.events.sites().flush(),
+                services.pulls.finish()
+            );
         }
         server.hand_over_uploads(limit).await;
         let _left = server.wait_for_blob_handover(handover_left).await;

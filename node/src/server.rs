@@ -227,7 +227,7 @@ impl Server {
             consensus::OpenOutcome::Member(handle) => {
                 handle.schedule_state_check();
                 handle.check_for_recovery().await;
-                self.start_services(handle).await
+                self.start_services(handle, false).await
             }
         }
     }
@@ -289,7 +289,7 @@ impl Server {
             }
             let previous = server.phase.get();
             server.phase.set(Phase::Starting);
-            let starting = async { server.start_services(start_consensus(Arc::clone(&server)).await?).await };
+            let starting = async { server.start_services(start_consensus(Arc::clone(&server)).await?, true).await };
             starting.await.inspect_err(|error| server.abort_bootstrap(error, previous))
         });
         let stopped = || bootstrap::Error::Unavailable { detail: "the node is shutting down".to_owned() };

@@ -12,13 +12,14 @@ use protox::prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 
 const ADMIN_PACKAGE: &str = "longshore.admin.v1";
 /// The files whose messages also appear in the OpenAPI document.
-const OPENAPI_FILES: [&str; 9] = [
+const OPENAPI_FILES: [&str; 10] = [
     "blocks.proto",
     "deployments.proto",
     "gates.proto",
     "identity.proto",
     "inventory.proto",
     "overview.proto",
+    "pull_log.proto",
     "remotes.proto",
     "sites.proto",
     "trash.proto",

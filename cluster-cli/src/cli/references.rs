@@ -19,7 +19,7 @@ use crate::{Client, Endpoints, Exit, Failure, READ};
 #[rustfmt::skip]
 pub(super) const QUERIES: &[&str] = &[
     "list", "show", "status", "history", "explain", "find", "search", "usage", "events", "audit", "preview", "report",
-    "overrides", "refusals",
+    "overrides", "pulls", "refusals",
 ];
 
 pub(super) fn value_name(arg: &Arg) -> &str {

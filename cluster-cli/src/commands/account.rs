@@ -40,13 +40,13 @@ pub(crate) async fn refusals(Refusals { namespace, limit, common }: Refusals) ->
         // A missing permission has no exit code of its own.
         Err(failure) if failure.exit == Exit::Failed && !prefix.is_empty() => {
             let own = endpoints.get(&format!("/refusals?limit={limit}&prefix={prefix}")).await?;
-            errln!("showing your own pushes and those of your teams' robots; an admin of the namespace sees all");
+            errln!("showing your own refusals and those of your teams' robots; an admin of the namespace sees all");
             own
         }
         result => result?,
     };
     output.print(&page, |_| match items(&page["items"]) {
-        [] => "no refused pushes found\n".to_owned(),
+        [] => "no refused pushes or pulls found\n".to_owned(),
         pushes => pushes.iter().map(render_refusal).join("\n"),
     })
 }
@@ -54,7 +54,9 @@ pub(crate) async fn refusals(Refusals { namespace, limit, common }: Refusals) ->
 /// A reason can end with general advice, which the hint replaces.
 fn render_refusal(push: &Value) -> String {
     let time = units::timestamp(push["at_ms"].as_u64().unwrap_or_default());
-    let subject = ["account", "repository", "reference"].map(|name| text(&push[name])).join("  ");
+    let account = if push["account"] == "" { "(anonymous)" } else { text(&push["account"]) };
+    let operation = push["operation"].as_str().unwrap_or("push");
+    let subject = [account, operation, text(&push["repository"]), text(&push["reference"])].join("  ");
     let reason = text(&push["reason"]);
     let (cause, advice) = reason.split_once("; ").unwrap_or((reason, ""));
     let advice = push["hint"].as_str().unwrap_or(advice);

@@ -1,5 +1,6 @@
-//! `audit`, `events` and `webhook`: the records of what happens in a cluster, and their delivery.
+//! `audit`, `events`, `pulls` and `webhook`: the records of what happens in a cluster, and their delivery.
 
 pub(crate) mod audit;
 pub(crate) mod events;
+pub(crate) mod pulls;
 pub(crate) mod webhook;

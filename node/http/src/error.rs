@@ -239,7 +239,7 @@ impl ApiError {
         }
     }
 
-    /// The status and code, if the error refuses a push. A challenge, a broken connection, a lost race and overload do
+    /// The status and code, if the error is a refusal. A challenge, a broken connection, a lost race and overload do
     /// not: the client tries again.
     pub(super) fn as_refusal(&self) -> Option<(StatusCode, Code)> {
         let is_refusal = match self.status {

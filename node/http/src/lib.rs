@@ -15,7 +15,7 @@
 //! base, listings, referrers                         the version check; lists
 //! account, token, feed                              logins; the event feed
 //! site_uses                                         the uses that edge sites report
-//! admission, refusals, site_feed                    waits for a permit; records refused pushes; polls of edge sites
+//! admission, refusals, site_feed                    waits for a permit; records refusals; polls of edge sites
 //! limits, names                                     the limits of a listener; names of mirrored repositories
 //! ollama, repeat                                    responses for Ollama; redirects that extend a wait
 //! access, body                                      authorization; request bodies
@@ -127,6 +127,7 @@ struct HttpState {
     feed: events::Feed,
     sites: events::Sites,
     refusals: events::Refusals,
+    pulls: pull_log::PullLog,
     limits: Limits,
     tasks: Tasks,
     authorizer: Arc<auth::Authorizer>,
@@ -189,6 +190,7 @@ pub fn routes(
     registry: Handle,
     cache: cache::Handle,
     events: &events::Handle,
+    pulls: pull_log::PullLog,
     authorizer: Arc<auth::Authorizer>,
     limits: Limits,
     tasks: Tasks,
@@ -200,6 +202,7 @@ pub fn routes(
         feed: events.feed(),
         sites: events.sites().clone(),
         refusals: events.refusals().clone(),
+        pulls,
         limits,
         tasks,
         authorizer,

@@ -80,7 +80,7 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
             return Err(prepared.map_or_else(ApiError::from, |()| ApiError::gated(&denial)));
         }
     }
-    upstream_warning::add(respond(request, name, served.value, is_scanner), served.warning)
+    upstream_warning::add(respond(request, name, reference, served.value, is_scanner), served.warning)
 }
 
 /// True if the client must not find the manifest, so that its push repairs the image. A stale read never returns 404.
@@ -96,13 +96,30 @@ async fn should_hide(
         && request.registry().repairs().needs_push(name, manifest.digest).await?)
 }
 
-fn respond(request: &RequestContext, name: RepositoryName, manifest: StoredManifest, is_scanner: bool) -> HttpResult {
+fn respond(
+    request: &RequestContext,
+    name: RepositoryName,
+    reference: &Reference,
+    manifest: StoredManifest,
+    is_scanner: bool,
+) -> HttpResult {
     let tag = headers::etag(&manifest.digest);
     let response = headers::response_with_etag(&tag);
     let response = headers::with_as_of(response, manifest.as_of, &request.registry().region());
     headers::if_match(&request.headers, &manifest.digest)?;
     let is_cached = headers::if_none_match(&request.headers, &tag);
     let kind = if is_cached || request.is_head() { PullKind::Check } else { PullKind::Download };
+    // Any client can claim to make a copy, so the log has every request.
+    request.shared.pulls.record(&pull_log::Pull {
+        repository: name.as_str(),
+        tag: if let Reference::Tag(tag) = reference { tag.as_str() } else { "" },
+        digest: manifest.digest,
+        account: request.client.name().unwrap_or_default(),
+        address: request.address,
+        is_proxy: request.address != request.grant_address,
+        is_download: kind == PullKind::Download,
+        revision: manifest.as_of.revision,
+    });
     if !is_scanner && !request.headers.contains_key(header_names::COPY) {
         request.registry().count_pull(name, manifest.digest, kind);
     }

@@ -1,10 +1,10 @@
-//! Records the pushes that are refused, with the message that the client receives. The account and the namespace's
-//! admins can read them in the console.
+//! Records the pushes and pulls that are refused, with the message that the client receives. Many clients do not print
+//! it, so the account and the namespace's admins can read it in the console.
 
 use domain::path::{self, Resource};
-use domain::{Digest, RepositoryName, Tag};
+use domain::{Digest, Reference, RepositoryName, Tag};
 use http::request::Parts;
-use http::{Method, StatusCode};
+use http::{Method, StatusCode, header};
 use state::rows::RefusedPush;
 
 use super::error::{ApiError, Cause, Code};
@@ -15,9 +15,13 @@ fn may_be_push(method: &Method) -> bool {
     [Method::POST, Method::PUT, Method::PATCH].contains(method)
 }
 
+fn may_be_pull(method: &Method) -> bool {
+    [Method::GET, Method::HEAD].contains(method)
+}
+
 /// Lets authentication leave the client's name in the request, as it does for the access log.
 pub(super) fn watch(parts: &mut Parts) {
-    if may_be_push(&parts.method) || parts.method == Method::HEAD {
+    if may_be_push(&parts.method) || may_be_pull(&parts.method) {
         parts.extensions.get_or_insert_default::<AuthenticatedName>();
     }
 }
@@ -35,22 +39,56 @@ fn pushed(method: &Method, path: &str) -> Option<(String, String)> {
     Some((path.name?, reference))
 }
 
-/// Records an error that refuses the push of a client that has logged in. Returns the error to send.
+/// The repository in the path of a pull, and the tag or digest if it asks for a manifest. Only a push asks whether a
+/// blob exists.
+fn pulled(method: &Method, path: &str) -> Option<(String, String)> {
+    let path = may_be_pull(method).then(|| path::parse(path)).flatten()?;
+    let reference = match path.resource {
+        Resource::Manifest(reference) if Reference::parse(&reference).is_ok() => reference,
+        Resource::Blob(_) if method == Method::GET => String::new(),
+        _ => return None,
+    };
+    Some((path.name?, reference))
+}
+
+/// Records an error that refuses a pull, or the push of a client that has logged in. Returns the error to send.
 pub(super) fn review(shared: &HttpState, parts: &Parts, mapping: &Mapping, error: ApiError) -> ApiError {
-    let Some(account) = parts.extensions.get().and_then(AuthenticatedName::name) else { return error };
-    if parts.method == Method::HEAD && error.cause == Some(Cause::NoGrant) && mapping.local_name().is_none() {
-        return review_existence_check(shared, parts, account, &error).unwrap_or(error);
-    }
-    if let Some((name, reference)) = pushed(&parts.method, parts.uri.path())
-        && let Ok(repository) = RepositoryName::parse(mapping.local_name().unwrap_or(&name))
+    let account = parts.extensions.get().and_then(AuthenticatedName::name);
+    let local = |name: String| RepositoryName::parse(mapping.local_name().unwrap_or(&name)).ok();
+    if let Some(account) = account
+        && parts.method == Method::HEAD
+        && error.cause == Some(Cause::NoGrant)
+        && mapping.local_name().is_none()
+        && let Some(error) = review_existence_check(shared, parts, account, &error)
     {
-        record(shared, account, repository, reference, &error);
+        return error;
     }
+    let refusal = if let Some((name, reference)) = pushed(&parts.method, parts.uri.path()) {
+        account.zip(local(name)).and_then(|(account, name)| describe(shared, account, name, reference, &error))
+    } else if is_refused_pull(&error, account.is_some()) {
+        pulled(&parts.method, parts.uri.path())
+            .and_then(|(name, reference)| {
+                describe(shared, account.unwrap_or_default(), local(name)?, reference, &error)
+            })
+            .map(RefusedPush::into_pull)
+    } else {
+        None
+    };
+    refusal.into_iter().for_each(|refusal| shared.refusals.record(refusal));
     error
 }
 
+/// Clients show a missing image well, and look for one before every push. Anonymous clients share one list, which
+/// those that exceed a rate limit would fill.
+fn is_refused_pull(error: &ApiError, has_account: bool) -> bool {
+    error.as_refusal().is_some_and(|(status, _)| {
+        status == StatusCode::FORBIDDEN || (has_account && status == StatusCode::TOO_MANY_REQUESTS)
+    })
+}
+
 /// A push starts with HEAD requests, whose responses cannot carry a reason. A client that has announced a push gets
-/// 404 whether or not the content exists, so that it starts an upload and prints why that is refused.
+/// 404 whether or not the content exists, so that it starts an upload and prints why that is refused. `None` if the
+/// request does not look like a part of a push.
 fn review_existence_check(shared: &HttpState, parts: &Parts, account: &str, error: &ApiError) -> Option<ApiError> {
     let path = path::parse(parts.uri.path())?;
     let repository = RepositoryName::parse(&path.name?).ok()?;
@@ -62,18 +100,30 @@ fn review_existence_check(shared: &HttpState, parts: &Parts, account: &str, erro
     let grants = shared.registry.access().ok()?;
     let address = request_source::client(&parts.extensions);
     let is_announced = shared.authorizer.was_denied_push(&access::caller(parts, &address), repository.as_str());
-    // Helm asks for a digest with a token for pulls. So does a kubelet, but its robot pushes nowhere.
+    // Helm asks for a digest with a token for pulls, also before it pushes.
+    let is_helm = parts.headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Helm"));
     let is_pusher = grants.account(account)?.is_user() || !grants.writable_prefixes(account).is_empty();
-    if is_announced || (is_pusher && Digest::parse(&reference).is_ok()) {
-        let reason = auth::describe_denial(&grants, Some(account), &repository, auth::PUSH);
-        record(shared, account, repository, String::new(), &error.clone().with_message(reason));
+    let is_push = is_announced || (is_helm && is_pusher && Digest::parse(&reference).is_ok());
+    if !is_push {
+        return None;
     }
-    is_announced.then(|| ApiError::new(StatusCode::NOT_FOUND, code, error.message()))
+    let denial = error.clone().with_message(auth::describe_denial(&grants, Some(account), &repository, auth::PUSH));
+    if let Some(refusal) = describe(shared, account, repository, String::new(), &denial) {
+        shared.refusals.record(refusal);
+    }
+    Some(if is_announced { ApiError::new(StatusCode::NOT_FOUND, code, error.message()) } else { error.clone() })
 }
 
-fn record(shared: &HttpState, account: &str, repository: RepositoryName, reference: String, error: &ApiError) {
-    let Some((status, code)) = error.as_refusal() else { return };
-    shared.refusals.record(RefusedPush {
+/// `None` for an error that is no refusal.
+fn describe(
+    shared: &HttpState,
+    account: &str,
+    repository: RepositoryName,
+    reference: String,
+    error: &ApiError,
+) -> Option<RefusedPush> {
+    let (status, code) = error.as_refusal()?;
+    Some(RefusedPush {
         repository,
         reference,
         account: account.to_owned(),
@@ -84,7 +134,7 @@ fn record(shared: &HttpState, account: &str, repository: RepositoryName, referen
         reason: error.refusal_reason(),
         at_ms: runtime::clock::wall_ms(),
         count: 1,
-    });
+    })
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::reader::{Diagnostic, Reader};
 const KEEP_MAX: u64 = 10_000;
 const KEY_FILE_KIB_MAX: u64 = 64;
 /// Subdirectories of `storage.data` that the node may empty or move.
-const MANAGED_DIRECTORIES: [&str; 3] = ["snapshots", "index", "damaged"];
+const MANAGED_DIRECTORIES: [&str; 4] = ["snapshots", "index", "damaged", "pulls"];
 
 impl Backup {
     pub(crate) fn bucket_config(&self) -> Option<BucketConfig> {

@@ -14,8 +14,8 @@ use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, Section, WrittenValues};
 use super::value::{
     AbsolutePaths, Addresses, Bandwidth, BootstrapMode, BucketUrls, ByteSize, Count, Endpoint, HostPort, HostPorts,
-    Hosts, Interval, LogFormat, LogLevel, Networks, OtlpProtocol, Programs, Ratio, Span, StaleHead, UnixMillis, Url,
-    Value, Via,
+    Hosts, Interval, LogFormat, LogLevel, Networks, OtlpProtocol, Programs, Ratio, Retention, Span, StaleHead,
+    UnixMillis, Url, Value, Via,
 };
 
 macro_rules! sections {
@@ -409,6 +409,14 @@ sections! {
         /// How often this node adds its pull counts to the cluster's statistics, or "off" to count nothing. A crash
         /// loses the counts of one interval. Retention by pull time works with either setting.
         pull_count_interval: Interval = Set("\"1min\"");
+    }
+
+    /// The record of who pulled what from this node (docs/operating/pulls.md).
+    Pulls in pulls {
+        /// How long pulls are kept. "off" records nothing, and deletes this node's record.
+        keep: Retention = Set("\"30d\"");
+        /// Disk space for the record, in `storage.data`. Beyond it, the oldest pulls are deleted early.
+        bytes_max: ByteSize = Set("\"1GiB\"");
     }
 
     /// Pushes.

@@ -129,6 +129,22 @@ impl Value for Span {
     }
 }
 
+/// How long records are kept, or `None` if none are made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention(pub Option<Span>);
+
+impl Value for Retention {
+    const NAME: &'static str = "duration or \"off\"";
+    const ACCEPTS: &'static str = "a duration above zero, such as \"30d\", or \"off\"";
+
+    fn read(raw: &RawValue) -> Option<Self> {
+        if raw.text()?.trim().eq_ignore_ascii_case("off") {
+            return Some(Retention(None));
+        }
+        Span::read(raw).filter(|period| !period.0.is_zero()).map(|period| Retention(Some(period)))
+    }
+}
+
 /// The period of a background task, or `None` if it is off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interval(pub Option<Duration>);

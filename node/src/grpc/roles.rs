@@ -69,6 +69,7 @@ fn is_open_to_nodes(operation: Operation) -> bool {
         Operation::NodeStatus
             | Operation::LookAround
             | Operation::ReportPulls
+            | Operation::ReadPullLog
             | Operation::Diagnose
             | Operation::DebugInfo
             // The node that an owner calls passes this request on to the others.
@@ -159,7 +160,7 @@ mod tests {
         let node = open_to(&CallerIdentity::Node(NodeId(2)));
         let admin = |open: &[&str]| open.iter().filter(|method| method.starts_with("Admin/")).count();
         assert!(node.contains(&"Admin/ConfirmRestore"), "a node forwards the confirmation to its peers");
-        assert_eq!(admin(&node), 11, "a node must not have operator access: {node:?}");
+        assert_eq!(admin(&node), 12, "a node must not have operator access: {node:?}");
         assert_eq!(
             open_to(&CallerIdentity::UnconfirmedNode(NodeId(2))),
             public,

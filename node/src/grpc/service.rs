@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use admin::accounts::{sso, trust};
-use admin::activity::{audit, events};
+use admin::activity::{audit, events, pulls};
 use admin::cluster::{backup, kept_files, latency, leader, merge, regions, status, sync};
 use admin::images::{uploads, verify};
 use admin::policies::{preview, residency, retention};
@@ -150,6 +150,7 @@ admin_methods! {
         regions::cancel_leave(services?, caller.origin, request).await;
     merge_region(MergeRegionRequest) -> MergeRegionResponse = merge::merge(services?, caller.origin, request).await;
     report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(preview::report_pulls(services?).await);
+    read_pull_log(ReadPullLogRequest) -> ReadPullLogResponse = pulls::read(services?, request).await;
     run_gc(RunGcRequest) -> RunGcResponse = retention::run(services?, caller.origin).await;
     locate(LocateRequest) -> LocateResponse = residency::locate(services?, request).await;
     sync(SyncRequest) -> SyncResponse = Ok(sync::start(services?, caller.origin, request).await);

@@ -8,7 +8,7 @@ use admin::phase::Phase;
 use consensus::{WatchTopic, bootstrap};
 use runtime::TaskKind;
 
-use super::settings::{blobs_config, registry_config, replication_config};
+use super::settings::{blobs_config, pull_log_settings, registry_config, replication_config};
 use super::{Server, storage_error};
 use crate::capacity::Capacity;
 use crate::{backup, cluster_cert, service_checks};
@@ -18,7 +18,7 @@ const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Server {
     /// Starts the layers above consensus and the blob store, from the bottom up.
-    fn build_services(&self, metadata: consensus::Handle, blobs: blobs::Handle) -> Services {
+    fn build_services(&self, metadata: consensus::Handle, blobs: blobs::Handle, is_new_node: bool) -> Services {
         metadata.peers.separate_transfers(self.transfers.clone());
         let _entered = self.transfers.enter();
         let replication = replication::Handle::start(
@@ -40,6 +40,8 @@ impl Server {
             self.requests.clone(),
         );
         let events = events::Handle::start(metadata.clone(), &self.tasks);
+        let pulls = pull_log_settings(&self.config(), metadata.identity().cluster, is_new_node);
+        let pulls = pull_log::PullLog::start(pulls, &self.tasks);
         let credential_helpers = self.config().upstream.credential_helpers.0.clone();
         let remote_settings = upstream::NodeSettings { credential_helpers, ..Default::default() };
         let remotes = remotes::Remotes::new(&metadata, remote_settings);
@@ -61,6 +63,7 @@ impl Server {
             registry,
             gates,
             events,
+            pulls,
             cache,
             imports,
             mirrors,
@@ -81,8 +84,13 @@ impl Server {
         Ok(blobs)
     }
 
-    /// Starts the services that depend on consensus, and routes both listeners to them.
-    pub(super) async fn start_services(self: &Arc<Self>, metadata: consensus::Handle) -> Result<(), bootstrap::Error> {
+    /// Starts the services that depend on consensus, and routes both listeners to them. `is_new_node` is true
+    /// after an `init` or a `join`.
+    pub(super) async fn start_services(
+        self: &Arc<Self>,
+        metadata: consensus::Handle,
+        is_new_node: bool,
+    ) -> Result<(), bootstrap::Error> {
         let identity = metadata.identity().clone();
         self.set_log_identity(&metadata);
         self.tasks.spawn(TaskKind::Worker, "log identity", Arc::clone(self).follow_merges(metadata.clone()));
@@ -96,7 +104,7 @@ impl Server {
             );
         }
         let blobs = self.open_store(&metadata).await?;
-        let services = Arc::new(self.build_services(metadata, blobs));
+        let services = Arc::new(self.build_services(metadata, blobs, is_new_node));
         let Services { metadata, replication, registry, cache, .. } = &*services;
         let mut routes = tonic::service::Routes::builder();
         metadata.add_services(&mut routes);
@@ -118,6 +126,8 @@ impl Server {
         self.tasks.spawn(TaskKind::Worker, "sso", sso);
         let reseal = admin::registries::reseal::remote_secrets(services.clone(), self.tasks.token());
         self.tasks.spawn(TaskKind::Worker, "reseal", reseal);
+        let removals = admin::activity::pulls::watch_removals(services.clone(), self.tasks.token());
+        self.tasks.spawn(TaskKind::Worker, "removed pull logs", removals);
         let backend = self.start_management(&services);
         // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
         self.registry_routes.set(match services.metadata.removal() {
@@ -159,6 +169,7 @@ impl Server {
             registry.clone(),
             services.cache.clone(),
             &services.events,
+            services.pulls.clone(),
             authorizer.clone(),
             limits.clone(),
             requests.clone(),

@@ -101,6 +101,16 @@ pub(super) fn registry_config(node_config: &Config) -> registry::Config {
     }
 }
 
+pub(super) fn pull_log_settings(config: &Config, cluster: domain::ClusterId, is_new_node: bool) -> pull_log::Settings {
+    pull_log::Settings {
+        directory: config.storage.data.join("pulls"),
+        keep_ms: config.pulls.keep.0.map(|period| period.as_ms()),
+        bytes_max: config.pulls.bytes_max.0,
+        cluster: cluster.to_string(),
+        is_new_node,
+    }
+}
+
 /// Returns the callback that formats the blob store during bootstrap. An existing store keeps its id.
 pub(crate) fn format_store(config: &Config) -> bootstrap::FormatStore {
     let (root, bucket) = (config.blobs_directory(), config.bucket());

@@ -303,10 +303,18 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let limits = node_http::Limits::new(settings);
     let remotes = remotes::Remotes::new(&metadata, upstream::NodeSettings::default());
     let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes, &tasks);
+    let pulls = pull_log::Settings {
+        directory: folder.join("pulls"),
+        keep_ms: Some(3_600_000),
+        bytes_max: 1 << 20,
+        cluster: metadata.identity().cluster.to_string(),
+        is_new_node: true,
+    };
     let routes = node_http::routes(
         registry,
         cache,
         &events::Handle::start(metadata.clone(), &tasks),
+        pull_log::PullLog::start(pulls, &tasks),
         authorizer.into(),
         limits.clone(),
         tasks.clone(),

@@ -1,5 +1,7 @@
 //! Who learns why a push was refused.
 
+use std::collections::BTreeSet;
+
 use http::Method;
 use serde_json::Value::Null;
 use serde_json::{Value, json};
@@ -116,7 +118,8 @@ async fn push_to_a_mistyped_namespace_gets_its_reason() {
     let image = Image::new(1, &[100]);
     fixture.operator.0.push_image("secret/api", "v1", &image).await.unwrap();
     assert_eq!(dev.send(head("pulled/api/manifests/v1")).await.status, 403);
-    assert_eq!(dev.send(head(&format!("charts/api/manifests/{}", image.manifest.digest))).await.status, 403);
+    let helm = head(&format!("charts/api/manifests/{}", image.manifest.digest)).header("user-agent", "Helm/4.2.0");
+    assert_eq!(dev.send(helm).await.status, 403);
 
     let pusher_to = async |repository: &str| {
         let issued = json_of(
@@ -132,9 +135,12 @@ async fn push_to_a_mistyped_namespace_gets_its_reason() {
     assert!(error.to_string().contains("check its name"), "{error}");
 
     let items = await_items(&dev, "/refusals", |items| items.iter().any(|item| item["attempts"] == 2)).await;
-    let mut names = Vec::from_iter(items.iter().filter_map(|item| item["repository"].as_str()));
-    names.sort_unstable();
-    assert_eq!(names, ["charts/api", "pay/api", "secret/api"]);
+    let names_of = |operation: &str| {
+        let matching = items.iter().filter(|item| item["operation"] == operation);
+        BTreeSet::from_iter(matching.filter_map(|item| item["repository"].as_str()))
+    };
+    assert_eq!(names_of("push"), ["charts/api", "pay/api", "secret/api"].into());
+    assert_eq!(names_of("pull"), ["pulled/api"].into());
     assert!(items[0]["hint"].to_string().contains("may push under `payments`"), "{items:?}");
     dev.0.push_image("payments/api", "v1", &image).await.unwrap();
     fixture.stop().await;

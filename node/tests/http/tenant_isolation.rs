@@ -46,6 +46,7 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("operate", [401, 403, 403, 403, 403, 200], "putUser deleteUser putGroup deleteGroup putPolicy deletePolicy"),
     ("account", [401, 200, 200, 200, 200, 200], "listOwnRefusals"),
     ("account", [401, 403, 403, 200, 200, 200], "listNamespaceWebhooks listNamespaceActivity listNamespaceRefusals"),
+    ("view", [401, 200, 403, 200, 200, 200], "listPulls"),
     // This webhook is the operators'.
     ("account", [401, 403, 403, 403, 200, 200], "getWebhook listDeliveries"),
     ("account", [401, 403, 403, 403, 403, 200], "putWebhook deleteWebhook testWebhook pauseWebhook resumeWebhook"),
@@ -213,7 +214,8 @@ async fn answers(caller: &Api, requests: &[HttpRequest]) -> Vec<String> {
     let mut answers = Vec::new();
     for request in requests {
         let response = caller.send(request.clone()).await;
-        let volatile = ["revision", "checked_ago_ms", "expires_in_ms", "window_start_ms", "owner", "owner_member"];
+        let volatile =
+            ["revision", "checked_ago_ms", "expires_in_ms", "window_start_ms", "since_ms", "owner", "owner_member"];
         let body = without(json_of(&response), &volatile);
         let headers = [response.header("etag"), response.header("link")];
         answers.push(format!("{} {}: {} {headers:?} {body}", request.method, request.path, response.status));

@@ -31,6 +31,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("scans", 1),
     ("workloads", 1),
     ("upstream", 2),
+    ("pull-log", 2),
     ("blobs", 2),
     ("state", 2),
     ("identity", 3),

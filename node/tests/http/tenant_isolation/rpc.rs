@@ -22,7 +22,7 @@ const QUERIES: &[(&str, &str)] = &[
     ("hhhhnn", "ReadScanSbom"),
     ("nnnnnn", "Export"),
     ("nyyyyy", "ShowAccess ListNamespaces ListReporters ListUnapplied"),
-    ("nynyyy", "ShowPolicies ShowWebhooks ListApprovedIssuers ListForeignSettings Audit"),
+    ("nynyyy", "ShowPolicies ShowWebhooks ListApprovedIssuers ListForeignSettings Audit ListPulls"),
     ("nnnyyy", "ShowNamespace PreviewChange"),
     ("nnnyny", "CheckSetting"),
     ("nnnnyy", "ClusterStatus ListRoles ListRateLimits ListSsoIssuers ListSigners ListGateOverrides ListSites"),

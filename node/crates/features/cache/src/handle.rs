@@ -18,6 +18,7 @@ use crate::lookup::Lookups;
 use crate::names::Names;
 use crate::source::{Route, Source, Sources};
 
+mod attestations;
 mod completion;
 mod cutover;
 mod gated;
@@ -93,6 +94,7 @@ pub struct Handle {
     names: Arc<Names>,
     blobs: Blobs,
     lookups: Arc<Lookups>,
+    attestations: Arc<attestations::Queue>,
     /// The last measured size of each cache, by prefix.
     usage: Arc<Mutex<HashMap<String, state::view::CacheUsage>>>,
     /// The revision of that measurement. Locked while one runs.
@@ -114,13 +116,16 @@ impl Handle {
         let lookups = Arc::new(Lookups::new(metadata, registry.clone(), blobs.clone(), tasks.clone()));
         let (usage, measured) = (Arc::default(), Arc::default());
         let names = Arc::new(Names::new(reads.clone()));
-        let handle = Handle { reads, writes, registry, remotes, sources, names, blobs, lookups, usage, measured };
+        let attestations = Arc::default();
+        let handle =
+            Handle { reads, writes, registry, remotes, sources, names, blobs, lookups, attestations, usage, measured };
         keep_running(tasks, "cache usage", handle.clone(), Handle::measure_periodically);
         keep_running(tasks, "saved tag lists", handle.clone(), |handle| {
             handle.lookups.saved_tags.clone().sweep_periodically(handle.reads, handle.sources)
         });
         keep_running(tasks, "login checks", handle.remotes.clone(), Remotes::watch_logins);
         keep_running(tasks, "cache completion", handle.clone(), Handle::complete_images);
+        keep_running(tasks, "cache attestations", handle.clone(), Handle::fetch_attestations);
         handle
     }
 

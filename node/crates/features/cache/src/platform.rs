@@ -46,11 +46,23 @@ impl Platform {
 pub(crate) struct Entry {
     digest: String,
     pub(crate) platform: Option<Platform>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Annotations {
+    #[serde(rename = "vnd.docker.reference.digest")]
+    subject: Option<String>,
 }
 
 impl Entry {
     pub(crate) fn digest(&self) -> Option<Digest> {
         Digest::parse(&self.digest).ok()
+    }
+
+    /// For an attestation of BuildKit, the platform's image that it describes.
+    pub(crate) fn subject(&self) -> Option<Digest> {
+        Digest::parse(self.annotations.as_ref()?.subject.as_deref()?).ok()
     }
 }
 

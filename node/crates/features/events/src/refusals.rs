@@ -1,5 +1,5 @@
-//! Collects the pushes that this node refuses, and reports them in batches. However many there are, a node adds at most
-//! one entry per [`BATCH_INTERVAL`] to the Raft log, and no request waits for it.
+//! Collects the pushes and pulls that this node refuses, and reports them in batches. However many there are, a node
+//! adds at most one entry per [`BATCH_INTERVAL`] to the Raft log, and no request waits for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,15 @@ impl Refusals {
         }
     }
 
-    async fn report(&self, metadata: &consensus::Handle, batch: Vec<RefusedPush>) {
+    async fn report(&self, metadata: &consensus::Handle, mut batch: Vec<RefusedPush>) {
+        // A node of an earlier level would store a pull as a push.
+        let meta = metadata.reads.local_view().and_then(|view| view.meta()).ok().flatten();
+        if meta.is_none_or(|meta| meta.format_level < state::SAFE_DEFAULTS_LEVEL) {
+            batch.retain(|refusal| !refusal.is_pull());
+        }
+        if batch.is_empty() {
+            return;
+        }
         let command = Command::Team(TeamChange::RecordRefusals(batch.clone()));
         let Err(error) = metadata.writes.propose(Origin::system(), command).await else { return };
         tracing::debug!(%error, "could not report refused pushes");

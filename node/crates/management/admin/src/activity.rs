@@ -1,5 +1,6 @@
-//! The audit log, events and webhooks.
+//! The audit log, the pull log, events and webhooks.
 
 pub mod audit;
 pub mod events;
+pub mod pulls;
 pub(crate) mod webhooks;

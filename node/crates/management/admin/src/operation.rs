@@ -93,6 +93,8 @@ operations! {
     View: Audit, Events, ShowWebhooks;
     Operate: ChangeWebhook;
     Own: KeepAudit, SetEvents;
+    // The pull log.
+    View: ListPulls, ReadPullLog;
     // DNS and the TLS certificate.
     View: ShowDns, LookAround, ShowCert;
     Operate: SetDns;

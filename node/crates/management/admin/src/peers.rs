@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 
 use crate::error::LEADER_HINT;
 use crate::types::{
-    ConfirmRestoreRequest, NodeStatusRequest, NodeStatusResponse, ReportPullsRequest, TransferLeaderRequest,
-    TransferLeaderResponse, UnconfirmedStore,
+    ConfirmRestoreRequest, NodeStatusRequest, NodeStatusResponse, ReadPullLogRequest, ReadPullLogResponse,
+    ReportPullsRequest, TransferLeaderRequest, TransferLeaderResponse, UnconfirmedStore,
 };
 use crate::{Error, ErrorKind, Services};
 
@@ -82,6 +82,23 @@ pub(crate) async fn request_pull_report(services: &Services, node: NodeId, timeo
     if let Some(channel) = services.metadata.channel(node, ChannelClass::Forward) {
         let _result =
             tokio::time::timeout(timeout, AdminClient::new(channel).report_pulls(ReportPullsRequest {})).await;
+    }
+}
+
+/// Searches another node's pull log. `None` if its release has none.
+pub(crate) async fn read_pull_log(
+    services: &Services,
+    node: NodeId,
+    request: ReadPullLogRequest,
+    timeout: Duration,
+) -> Result<Option<ReadPullLogResponse>, String> {
+    let channel = services.metadata.channel(node, ChannelClass::Forward).ok_or("its address is unknown")?;
+    match tokio::time::timeout(timeout, AdminClient::new(channel).read_pull_log(request)).await {
+        Ok(Ok(response)) if response.node == node.0 => Ok(Some(response)),
+        Ok(Ok(_)) => Err("a different node is listening at its address".to_owned()),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+        Ok(Err(status)) => Err(root_cause(&status)),
+        Err(_) => Err(format!("no response within {} s", timeout.as_secs())),
     }
 }
 

@@ -25,6 +25,8 @@ pub struct Services {
     pub gates: gates::Gates,
     /// Events and webhooks.
     pub events: events::Handle,
+    /// The manifest requests that this node has served.
+    pub pulls: pull_log::PullLog,
     /// The pull-through cache.
     pub cache: cache::Handle,
     /// Imports from other registries and from files.

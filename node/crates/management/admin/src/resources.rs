@@ -18,6 +18,7 @@ pub mod inventory;
 pub mod namespaces;
 pub mod paging;
 pub mod policies;
+pub mod pulls;
 pub mod rate_limits;
 pub mod refusals;
 pub mod regions;

@@ -129,6 +129,7 @@ queries! {
     ListSsoIssuers(ListSsoIssuersRequest) for Role => sso::show(context.services());
 
     Audit(AuditRequest) for RoleOrTeam => scoped::audit_page(&context, request).await;
+    ListPulls(ListPullsRequest) for RoleOrTeam => resources::pulls::list(&current(context).await?, request).await;
     Events(EventsRequest) for Anyone => scoped::event_page(&context, request).await;
     ShowWebhooks(ShowWebhooksRequest) for RoleOrTeam => current(context).await?.blocking(events::show).await;
 

@@ -4,8 +4,8 @@ use admin::images::inventory::{QUERY_CHARS_MAX, SEARCH_KINDS, TAG_ORDERS};
 use admin::operation::Operation;
 use admin::resources::{
     audit, ci_issuers, contents, deletions, descriptions, events, export, gates, grants, groups, identity, inventory,
-    namespaces, policies, rate_limits, refusals, regions, remotes, retag, robots, scan, signers, sites, status, trash,
-    users, webhooks, whoami,
+    namespaces, policies, pulls, rate_limits, refusals, regions, remotes, retag, robots, scan, signers, sites, status,
+    trash, users, webhooks, whoami,
 };
 use admin::runner::Access;
 use admin::supply_chain::scan::find::TERM_CHARS_MAX;
@@ -191,10 +191,13 @@ routes! {
     delete "/limits/{subject}" for Role(SetRateLimit) => rate_limits::delete,
         deleteRateLimit: "Remove a rate limit";
 
+    get "/pulls" for RoleOrTeam(ListPulls) => pulls::list,
+        listPulls: "List who pulled what, in all regions, newest first";
+
     get "/refusals" for Account => refusals::list_own,
-        listOwnRefusals: "List your refused pushes, newest first";
+        listOwnRefusals: "List your refused pushes and pulls, newest first";
     get "/namespaces/{namespace}/refusals" for Account => refusals::list_in_namespace,
-        listNamespaceRefusals: "List the refused pushes to a namespace";
+        listNamespaceRefusals: "List the refused pushes and pulls of a namespace";
 
     get "/regions" for AccountOrOpen => regions::list,
         listRegions: "List the regions";
@@ -396,6 +399,7 @@ fn complete(mut route: Route) -> Route {
         "search" => vec![query, ("kind", "enum", json!(SEARCH_KINDS))],
         "getUsage" => vec![("sort", "enum", json!(["name", "size"]))],
         "listUnusedImages" => vec![("window", "pattern", json!(WINDOW.pattern))],
+        "listPulls" => vec![("since", "pattern", json!(WINDOW.pattern))],
         "findImages" => vec![
             ("advisory", "maxLength", json!(TERM_CHARS_MAX)),
             ("package", "maxLength", json!(TERM_CHARS_MAX)),

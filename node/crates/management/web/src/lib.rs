@@ -11,7 +11,7 @@
 //! administration                 policies, people, gates, webhooks, the audit log and the trash
 //! regions, repositories, login   the other pages
 //! short_link                     leads from an image's name to its page
-//! refusals                       refused pushes, on several pages
+//! pulls, refusals                who pulled what; refused pushes and pulls, on several pages
 //! action, live                   form, dry run and confirmation; live updates
 //! layout                         the frame around a page
 //! error_page, outage, form       errors; unreachable regions; form fields
@@ -32,6 +32,7 @@ mod namespace;
 mod outage;
 mod page;
 mod params;
+mod pulls;
 mod refusals;
 mod regions;
 mod repositories;

@@ -8,6 +8,7 @@ pub(crate) enum Nav {
     Regions,
     Repositories,
     Namespaces,
+    Pulls,
     Trash,
     Account,
     Policies,

@@ -1,4 +1,4 @@
-//! Shows viewers why their pushes were refused.
+//! Shows viewers why their pushes and pulls were refused.
 
 use api::Error;
 use api::resources::refusals::{self, ListOwnRefusals, OwnRefusal, Refusal};
@@ -30,7 +30,7 @@ pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> R
     Ok(ui::notice(Tone::WARNING, &title, &cause(&refusal, &hint), &ui::sentence(&hint)))
 }
 
-/// The refused pushes of the viewer, their robots and their teams' robots. Empty if there are none.
+/// The refusals of the viewer, their robots and their teams' robots. Empty if there are none.
 pub(crate) async fn own_card(request: &PageRequest) -> Result<Html, Error> {
     let input = ListOwnRefusals { limit: Some(ROWS_MAX), ..ListOwnRefusals::default() };
     let items = refusals::list_own(&request.api, input).await?.items;
@@ -38,8 +38,13 @@ pub(crate) async fn own_card(request: &PageRequest) -> Result<Html, Error> {
         return Ok(html! {});
     }
     let rows = html! { @for item in &items { (row(request, item)) } };
-    let table = ui::table("Refused pushes", &["Image", "Reason", ">Last attempt"], rows);
-    Ok(ui::card_with("Refused pushes", "What the registry answered in the last week, newest first.", html! {}, table))
+    let table = ui::table("Refused pushes and pulls", &["Image", "Reason", ">Last attempt"], rows);
+    Ok(ui::card_with(
+        "Refused pushes and pulls",
+        "What the registry answered in the last week, newest first.",
+        html! {},
+        table,
+    ))
 }
 
 fn row(request: &PageRequest, item: &OwnRefusal) -> Html {
@@ -49,7 +54,7 @@ fn row(request: &PageRequest, item: &OwnRefusal) -> Html {
         tr id={ "refusal-" (refusal.id) } {
             td {
                 span.strong { (ui::text(&target(refusal))) }
-                @if is_robots { span.sub { "by " (ui::text(&refusal.account)) } }
+                span.sub { (refusal.operation) @if is_robots { " by " (ui::text(&refusal.account)) } }
             }
             td {
                 (ui::prose(&cause(refusal, &item.hint)))

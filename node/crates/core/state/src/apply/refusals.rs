@@ -1,9 +1,12 @@
 //! Keeps the most recent refused pushes, so that a developer or a namespace's admin can read why a push failed (format
 //! level 14 and later). The limits in this file are part of that level.
+//!
+//! From level 21, nodes also report refused pulls. Those of all anonymous clients count as one account's.
 
 use domain::event::Position;
 
 use super::{ApplyContext, ApplyError, check_limit};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::LimitKind;
 use crate::rows::RefusedPush;
 use crate::table::read::ReadState;
@@ -29,6 +32,7 @@ impl RefusedPush {
     pub fn is_repeat_of(&self, other: &RefusedPush) -> bool {
         let is_wording = |byte: &u8| !byte.is_ascii_digit();
         self.account == other.account
+            && self.is_pull() == other.is_pull()
             && self.repository == other.repository
             && self.reference == other.reference
             && self.reason.bytes().filter(is_wording).eq(other.reason.bytes().filter(is_wording))
@@ -39,8 +43,12 @@ impl ApplyContext<'_> {
     pub(super) fn record_refusals(&mut self, pushes: &[RefusedPush]) -> Result<(), ApplyError> {
         check_limit(LimitKind::RefusedPushes, pushes.len(), RefusedPush::BATCH_MAX)?;
         for (number, push) in (1..).zip(pushes) {
+            if push.is_pull() && self.meta.format_level < SAFE_DEFAULTS_LEVEL {
+                continue;
+            }
+            let is_anonymous_pull = push.is_pull() && push.account.is_empty();
             // The account may have been deleted since, and a later one of its name must not see this.
-            if self.state.contains_key(&space::principal(&push.account))? {
+            if is_anonymous_pull || self.state.contains_key(&space::principal(&push.account))? {
                 self.record_refusal(Position { revision: self.index, number }, push)?;
             }
         }

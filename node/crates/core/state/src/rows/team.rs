@@ -73,7 +73,7 @@ impl ApprovedIssuer {
     }
 }
 
-/// One or more equal pushes that the registry refused.
+/// One or more equal pushes that the registry refused. From format level 21, they can also be pulls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedPush {
     pub repository: RepositoryName,
@@ -81,7 +81,8 @@ pub struct RefusedPush {
     pub reference: String,
     /// Empty for an anonymous client.
     pub account: String,
-    /// The name of a [`PushRefusalCause`]. `apply` only stores it, so a new cause needs no format level.
+    /// The name of a [`PushRefusalCause`], after `pull:` for a pull. `apply` only stores that name, so a new cause
+    /// needs no format level.
     pub cause_name: String,
     /// The name of the region that received the push.
     pub region: String,
@@ -101,10 +102,20 @@ impl RefusedPush {
     /// Part of format level 14.
     pub const REASON_BYTES_MAX: usize = 1024;
 
+    const PULL: &str = "pull:";
+
+    pub fn into_pull(self) -> RefusedPush {
+        RefusedPush { cause_name: [Self::PULL, &self.cause_name].concat(), ..self }
+    }
+
+    pub fn is_pull(&self) -> bool {
+        self.cause_name.starts_with(Self::PULL)
+    }
+
     /// `None` for any other cause, and for a push that an earlier release refused.
     pub fn cause(&self) -> Option<PushRefusalCause> {
         let known = [PushRefusalCause::Permission, PushRefusalCause::Quota, PushRefusalCause::Immutable];
-        known.into_iter().find(|cause| cause.to_string() == self.cause_name)
+        known.into_iter().find(|cause| cause.to_string() == self.cause_name.trim_start_matches(Self::PULL))
     }
 }
 

@@ -44,7 +44,13 @@ impl Handle {
             Some(source) if source.is_fallback() => {
                 Box::pin(self.manifest_with_fallback(&source, request, stored)).await
             }
-            Some(source) => self.cached_manifest(&source, request, stored).await,
+            Some(source) => {
+                let served = self.cached_manifest(&source, request, stored).await?;
+                if !request.is_head {
+                    self.attestations.add(request.repository, served.value.digest);
+                }
+                Ok(served)
+            }
         }
     }
 

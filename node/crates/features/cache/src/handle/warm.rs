@@ -52,18 +52,22 @@ impl Plan {
         self.wanted.is_empty() || self.wanted.iter().any(|wanted| wanted.matches(offered))
     }
 
-    /// Returns the child manifests of the selected platforms.
+    /// Returns the child manifests of the selected platforms, with their attestations.
     async fn add(&mut self, manifest: StoredManifest) -> Result<Vec<Child>, OperationError> {
         let parts = parse_parts(manifest.body.clone(), Some(manifest.media_type)).await;
         let Parts { mut manifests, blobs } = parts.map_err(invalid_image)?;
         let listed: HashSet<Digest> = manifests.iter().map(|child| child.digest).collect();
+        let mut attestations = Vec::new();
         for entry in platform::entries(&manifest.body).map_err(invalid_image)? {
             let Some(digest) = entry.digest().filter(|digest| listed.contains(digest)) else { continue };
+            attestations.extend(entry.subject().map(|subject| (digest, subject)));
             if entry.platform.as_ref().is_none_or(|offered| self.selects(offered)) {
                 self.manifests.insert(digest);
             }
             self.offered.extend(entry.platform);
         }
+        attestations.retain(|(_, subject)| self.manifests.contains(subject));
+        self.manifests.extend(attestations.into_iter().map(|(attestation, _)| attestation));
         for child in blobs {
             *self.blobs.entry(child.digest).or_insert(true) &= child.is_external;
         }
@@ -172,7 +176,7 @@ impl Handle {
     }
 
     /// Returns the size, or `None` for a foreign layer that the upstream lacks. Its URLs are never followed.
-    async fn warm_blob(
+    pub(super) async fn warm_blob(
         &self,
         source: &Source,
         digest: Digest,
@@ -199,7 +203,11 @@ impl Handle {
         })
     }
 
-    async fn warm_manifest(&self, source: &Source, reference: Reference) -> Result<StoredManifest, OperationError> {
+    pub(super) async fn warm_manifest(
+        &self,
+        source: &Source,
+        reference: Reference,
+    ) -> Result<StoredManifest, OperationError> {
         let query = Query::Manifest(reference.clone());
         let mut answer = self.lookups.ask(source, &query, Mode::Warm, None).await;
         for _ in 0..RATE_LIMIT_WAITS_MAX {

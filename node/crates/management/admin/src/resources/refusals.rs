@@ -1,4 +1,4 @@
-//! Refused pushes with their reasons: an account's own, those of its teams' robots, and those to a namespace.
+//! Refused pushes and pulls with their reasons: an account's own, those of its teams' robots, and those in a namespace.
 
 use std::cmp::Reverse;
 
@@ -28,9 +28,9 @@ const PREFIXES_NAMED_MAX: usize = 5;
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct ListOwnRefusals {
-    /// Only pushes to this repository.
+    /// Only refusals in this repository.
     pub repository: Option<String>,
-    /// Only pushes to this repository and those under it.
+    /// Only refusals in this repository and those under it.
     pub prefix: Option<String>,
     #[schemars(pattern(EVENT.pattern))]
     pub after: Option<String>,
@@ -45,17 +45,19 @@ pub struct ListNamespaceRefusals {
     pub limit: Option<u32>,
 }
 
-/// One or more attempts of a push that failed for the same reason.
+/// One or more attempts of a push or a pull that failed for the same reason.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Refusal {
     /// The value of `after` that lists the older ones.
     pub id: String,
+    /// `push` or `pull`.
+    pub operation: String,
     pub repository: String,
-    /// The tag or digest. Null if the push failed while it uploaded a layer.
+    /// The tag or digest. Null if the request was for a layer.
     pub reference: Option<String>,
-    /// The user or robot that pushed.
+    /// The user or robot. Empty for an anonymous client.
     pub account: String,
-    /// `user` or `robot`.
+    /// `user`, `robot` or `anonymous`.
     pub account_type: String,
     /// The region that received the latest attempt.
     pub region: String,
@@ -90,6 +92,7 @@ pub(super) fn account_type(context: &Context, name: &str) -> &'static str {
     match context.viewer().access().account(name) {
         Some(account) if account.is_user() => ActorType::User.name(),
         Some(_) => ActorType::Robot.name(),
+        None if name.is_empty() => ActorType::Anonymous.name(),
         None => "",
     }
 }
@@ -116,10 +119,12 @@ fn redact(context: &Context, push: RefusedPush) -> RefusedPush {
 }
 
 fn describe(context: &Context, position: Position, push: RefusedPush) -> Refusal {
+    let operation = if push.is_pull() { "pull" } else { "push" }.to_owned();
     let RefusedPush { repository, reference, account, cause_name: _, region, status, code, reason, at_ms, count } =
         redact(context, push);
     Refusal {
         id: position.to_string(),
+        operation,
         repository: repository.to_string(),
         reference: Some(reference).filter(|reference| !reference.is_empty()),
         account_type: account_type(context, &account).to_owned(),
@@ -226,7 +231,10 @@ fn hint(context: &Context, push: &RefusedPush, admins: &[String]) -> String {
         _ => format!("ask an admin of `{}`: {}", push.repository, admins.join(", ")),
     };
     match (push.cause(), push.reason.split_once("; ")) {
-        _ if push.status == 429 => "wait and push again, or ask an operator for a higher rate limit".to_owned(),
+        _ if push.status == 429 => "wait and try again, or ask an operator for a higher rate limit".to_owned(),
+        (Some(PushRefusalCause::Permission), _) if push.is_pull() => {
+            format!("check the name; if this pull should work, {contacts}")
+        }
         (Some(PushRefusalCause::Immutable), _) => "push the image under a new tag".to_owned(),
         (Some(PushRefusalCause::Permission), _) => {
             format!("{}if this push should work, {contacts}", describe_writable(context, push))
@@ -256,7 +264,7 @@ fn describe_own(context: &Context, position: Position, push: RefusedPush) -> Own
     OwnRefusal { hint, admins, refusal: describe(context, position, push) }
 }
 
-/// A user also sees the refused pushes of their own robots, and of their teams' robots.
+/// A user also sees the refusals of their own robots, and of their teams' robots.
 #[boxed]
 pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<OwnRefusal>, Error> {
     let ListOwnRefusals { repository, prefix, after, limit } = input;
@@ -272,14 +280,15 @@ pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<
     context.blocking(scan).await
 }
 
-/// The caller's latest refusal of the last day, unless the same account has pushed to that repository since.
+/// The caller's latest refused push of the last day, unless the same account has pushed to that repository since.
 #[boxed]
 pub async fn latest_unresolved(context: &Context, repository: Option<&str>) -> Result<Option<OwnRefusal>, Error> {
     let Some(account) = context.viewer().name().map(str::to_owned) else { return Ok(None) };
     let repository = repository.map(str::to_owned);
     let scan = move |context: &Context| -> Result<Option<OwnRefusal>, Error> {
         // A team robot's refusal is pointed out only on the page of its repository.
-        let all = own(context, &account, repository.as_deref())?;
+        let mut all = own(context, &account, repository.as_deref())?;
+        all.retain(|(_, refusal)| !refusal.is_pull());
         let latest = all.into_iter().find(|(_, push)| repository.is_some() || is_own(context, &push.account));
         let latest = latest.filter(|(_, push)| push.at_ms.saturating_add(NOTICE_MS) > runtime::clock::wall_ms());
         let Some((position, push)) = latest else { return Ok(None) };

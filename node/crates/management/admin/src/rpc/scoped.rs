@@ -10,7 +10,7 @@ use crate::accounts::access;
 use crate::activity::{audit, events};
 use crate::images::inventory;
 use crate::policies::{policy, retention};
-use crate::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED_PUSH};
+use crate::resources::namespaces::activity::{self, Activity, ListActivity};
 use crate::resources::{self, contents};
 use crate::runner::non_empty;
 use crate::supply_chain::scan::report;
@@ -151,7 +151,7 @@ pub(super) async fn audit_page(context: &Context, request: AuditRequest) -> Resu
         AuditRecord { revision: revision(&id), at_ms, actor, region, action, target, details, ..AuditRecord::default() }
     };
     let is_wanted = |entry: &Activity| {
-        entry.action != REFUSED_PUSH && entry.target.starts_with(&target) && (actor.is_empty() || entry.actor == actor)
+        !entry.is_refusal() && entry.target.starts_with(&target) && (actor.is_empty() || entry.actor == actor)
     };
     Ok(AuditResponse {
         records: page.items.into_iter().filter(is_wanted).map(to_record).collect(),

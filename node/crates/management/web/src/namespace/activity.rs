@@ -1,7 +1,7 @@
-//! What happened in a namespace, including refused pushes with their reasons.
+//! What happened in a namespace, including refused pushes and pulls with their reasons.
 
 use api::Error;
-use api::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED_PUSH};
+use api::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED_PULL, REFUSED_PUSH};
 use maud::{Html, html};
 
 use super::frame;
@@ -13,10 +13,11 @@ const CHIP_BYTES_MAX: usize = 60;
 /// The details that say most about an entry.
 const CHIP_DETAILS: [&str; 3] = ["to", "rights", "tags"];
 /// The label of each filter, and its action or category.
-const FILTERS: [(&str, &str); 7] = [
+const FILTERS: [(&str, &str); 8] = [
     ("All", ""),
     ("Pushes", "manifest.push"),
     ("Refused pushes", REFUSED_PUSH),
+    ("Refused pulls", REFUSED_PULL),
     ("Retention", "retention"),
     ("Grants", "grant"),
     ("Robots", "robot"),
@@ -34,7 +35,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let entries = activity::list(&request.api, query).await?;
     let explanation = match entries.next {
         Some(_) => "None of the entries searched so far matches. The next page searches older ones.",
-        None => "Pushes, refused pushes, deletions and changes of the namespace's settings appear here.",
+        None => "Pushes, refusals, deletions and changes of the namespace's settings appear here.",
     };
     let rows = html! { @for entry in &entries.items { (row(entry)) } };
     let empty = ui::empty(Icon::LIST, "No activity", explanation, html! {});
@@ -53,6 +54,7 @@ fn filter(request: &PageRequest, namespace: &str) -> Html {
             (Field::hidden("name", namespace))
             (Field::select("action", "Show", choices).value(request.get("action")))
             button.button { "Filter" }
+            (ui::button("Who pulled", &ui::url("/console/pulls", &[("image", namespace)])))
         }
     }
 }
@@ -121,7 +123,7 @@ fn change(entry: &Activity) -> Html {
 }
 
 fn row(entry: &Activity) -> Html {
-    let is_refusal = entry.action == REFUSED_PUSH;
+    let is_refusal = entry.is_refusal();
     let symbol = match entry.actor_type.as_str() {
         "robot" => Icon::ROBOT,
         "operator" => Icon::SHIELD,
@@ -133,7 +135,7 @@ fn row(entry: &Activity) -> Html {
         tr.record id={ "activity-" (entry.id) } {
             td.nowrap {
                 @if is_refusal {
-                    (ui::badge(Tone::BAD, "Push refused"))
+                    (ui::badge(Tone::BAD, if entry.action == REFUSED_PULL { "Pull refused" } else { "Push refused" }))
                 } @else {
                     span.strong { (describe(entry)) }
                 }

@@ -199,6 +199,15 @@ fn repeated_refusal_is_counted_and_becomes_the_newest() {
 }
 
 #[test]
+fn refused_pull_is_no_repeat_of_a_push_and_may_be_anonymous() {
+    let mut fixture = setup();
+    let pushes = vec![refusal("lead", "pay/api", "v1"), refusal("", "pay/api", "v1")];
+    refuse(&mut fixture, pushes.clone());
+    refuse(&mut fixture, pushes.into_iter().map(RefusedPush::into_pull).collect());
+    assert_eq!(refused_in(&fixture, "pay"), [" v1 2", "lead v1 2", "lead v1 2"]);
+}
+
+#[test]
 fn account_evicts_only_its_own_refusals() {
     let mut fixture = setup();
     fixture.run_ok(robot("ci"));

@@ -1,4 +1,4 @@
-//! What happened in a namespace: its audit records and refused pushes, newest first and without client addresses.
+//! What happened in a namespace: its audit records and refusals, newest first and without client addresses.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,6 +19,7 @@ use crate::syntax::EVENT;
 use crate::{Context, Error, Operation, Page};
 
 pub const REFUSED_PUSH: &str = "push.refused";
+pub const REFUSED_PULL: &str = "pull.refused";
 /// Bounds the work per request when the filter matches few records.
 const SCANNED_MAX: usize = 5_000;
 
@@ -43,11 +44,17 @@ pub struct Activity {
     pub actor_type: String,
     /// The region that received the request.
     pub region: String,
-    /// An action of the audit log, or `push.refused`.
+    /// An action of the audit log, `push.refused` or `pull.refused`.
     pub action: String,
     pub target: String,
-    /// For a refused push: `reason`, `status`, `code` and `attempts`. A retag or promotion has a `source`.
+    /// For a refusal: `reason`, `status`, `code` and `attempts`. A retag or promotion has a `source`.
     pub details: BTreeMap<String, String>,
+}
+
+impl Activity {
+    pub fn is_refusal(&self) -> bool {
+        [REFUSED_PUSH, REFUSED_PULL].contains(&self.action.as_str())
+    }
 }
 
 fn matches_action(filter: Option<&str>, action: &str) -> bool {
@@ -99,8 +106,10 @@ fn from_record(context: &Context, namespace: &str, record: Record) -> (Position,
 }
 
 fn from_refusal(refusal: Refusal) -> Activity {
-    let Refusal { id, repository, reference, account, account_type, region, status, code, reason, at_ms, attempts } =
-        refusal;
+    let action = if refusal.operation == "pull" { REFUSED_PULL } else { REFUSED_PUSH };
+    let Refusal {
+        id, repository, reference, account, account_type, region, status, code, reason, at_ms, attempts, ..
+    } = refusal;
     let target = match reference {
         Some(digest) if digest.contains(':') => format!("{repository}@{digest}"),
         Some(tag) => format!("{repository}:{tag}"),
@@ -111,10 +120,10 @@ fn from_refusal(refusal: Refusal) -> Activity {
     Activity {
         id,
         at_ms,
-        actor: account,
+        actor: if account.is_empty() { "anonymous".to_owned() } else { account },
         actor_type: account_type,
         region,
-        action: REFUSED_PUSH.to_owned(),
+        action: action.to_owned(),
         target,
         details: details.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
     }
@@ -155,7 +164,8 @@ fn scan(context: &Context, input: &ListActivity) -> Result<Page<Activity>, Error
     let namespace = input.namespace.as_str();
     let before = parse_cursor(input.after.as_deref())?;
     let limit = page_size(input.limit);
-    let has_refusals = matches_action(input.action.as_deref(), REFUSED_PUSH);
+    let [has_pushes, has_pulls] = [REFUSED_PUSH, REFUSED_PULL].map(|it| matches_action(input.action.as_deref(), it));
+    let has_refusals = has_pushes || has_pulls;
     let (records, stopped_at) = if has_refusals && input.action.is_some() {
         (Vec::new(), None)
     } else {
@@ -163,7 +173,10 @@ fn scan(context: &Context, input: &ListActivity) -> Result<Page<Activity>, Error
     };
     let mut entries: Vec<_> = records.into_iter().map(|record| from_record(context, namespace, record)).collect();
     if has_refusals {
-        for (position, push) in context.view().refusals_in(namespace, before, limit + 1)? {
+        let wanted = if has_pushes && has_pulls { limit + 1 } else { usize::MAX };
+        let refusals = context.view().refusals_in(namespace, before, wanted)?.into_iter();
+        let matching = refusals.filter(|(_, refusal)| if refusal.is_pull() { has_pulls } else { has_pushes });
+        for (position, push) in matching.take(limit + 1) {
             entries.push((position, from_refusal(describe_for_admin(context, namespace, position, push))));
         }
     }

@@ -69,7 +69,7 @@ impl CommandGenerator {
     }
 
     fn refused_push(&mut self) -> RefusedPush {
-        RefusedPush {
+        let push = RefusedPush {
             repository: repo(self.rng.name()),
             reference: TAGS[self.rng.below(4)].to_owned(),
             account: ACCOUNTS[self.rng.below(4)].to_owned(),
@@ -80,6 +80,11 @@ impl CommandGenerator {
             reason: "no permission".to_owned(),
             at_ms: self.rng.number().into(),
             count: 1,
+        };
+        match push.at_ms % 4 {
+            0 => push.into_pull(),
+            1 => RefusedPush { account: String::new(), ..push }.into_pull(),
+            _ => push,
         }
     }
 }
