@@ -26,6 +26,7 @@ mod manifests;
 mod mirror_clients;
 mod namespaces;
 mod orphans;
+mod pulls;
 mod refused_pushes;
 mod remotes;
 mod shared_quotas;

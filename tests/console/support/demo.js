@@ -22,6 +22,7 @@ export const PAGES = {
   namespaces: "/console/namespaces",
   team: "/console/namespace?name=payments",
   activity: "/console/namespace/activity?name=payments",
+  pulls: "/console/pulls",
   account: "/console/account",
   trash: "/console/trash",
   policies: "/console/admin/policies",

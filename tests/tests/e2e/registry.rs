@@ -7,6 +7,7 @@ pub(crate) mod in_use;
 mod large_clients;
 mod listeners;
 mod pull_counts;
+mod pull_log;
 mod quota_and_retention;
 mod rollout;
 pub(crate) mod schema1;

@@ -159,6 +159,7 @@ async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
         "audit",
         "events",
         "refusals payments",
+        "pulls payments/api --since 7d",
         "trash restore payments/api:old",
         "robot create payments/ci",
         "group add payments/devs payments/ci",

@@ -51,6 +51,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::OperateOrAdmin, "/repository/describe", "repository=payments/api&description=API"),
     (Needs::Login, "/repositories /trash /account /account/robot/new", ""),
     (Needs::Login, "/repositories", "q=api"),
+    (Needs::ViewOrAdmin, "/pulls", "image=payments/api"),
     (Needs::ViewOrAdmin, "/repository", "name=payments/api"),
     (Needs::ViewOrAdmin, "/image /tag/history", "repository=payments/api&reference=1&tag=1"),
     (Needs::View, "/admin/policies /admin/people /admin/webhooks /admin/audit /admin/regions /admin/regions/add", ""),

@@ -1,5 +1,5 @@
 //! Measures the console and the management API against their targets: page time and size, the memory of live views, and
-//! the cost of counting pulls.
+//! the cost of counting and recording pulls.
 
 mod live_views;
 mod pages;
@@ -27,10 +27,20 @@ pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     pages::measure(options, &cluster, &mut results).await;
     live_views::measure(&cluster, &mut results).await;
     drop(cluster);
-    pull_counting::measure(options, &mut results).await;
-    print_rows("Console and management API", &results.rows);
+    pull_counting::measure(options, "pull counting", "reads.pull_count_interval", &mut results).await;
+    report("Console and management API", &results, options)
+}
+
+pub(crate) async fn measure_pull_log(options: &Options) -> Result<(), String> {
+    let mut results = Results::default();
+    pull_counting::measure(options, "the pull log", "pulls.keep", &mut results).await;
+    report("Pull log", &results, options)
+}
+
+fn report(title: &str, results: &Results, options: &Options) -> Result<(), String> {
+    print_rows(title, &results.rows);
     if results.missed.is_empty() || options.quick {
         return Ok(());
     }
-    Err(format!("the console missed these targets: {}", results.missed.join("; ")))
+    Err(format!("these targets were missed: {}", results.missed.join("; ")))
 }

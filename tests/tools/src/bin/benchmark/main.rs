@@ -126,6 +126,9 @@ async fn run(options: &Options) -> Result<(), String> {
     if has(Section::Console) {
         console::measure(options).await?;
     }
+    if has(Section::PullLog) {
+        console::measure_pull_log(options).await?;
+    }
     if let Some(subjects) = subjects {
         rollout::measure(options, &subjects).await?;
     }

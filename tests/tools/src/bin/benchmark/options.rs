@@ -19,6 +19,8 @@ pub(crate) enum Section {
     Rollout,
     /// The console and the management API on a large registry
     Console,
+    /// The CPU time that recording a pull costs
+    PullLog,
     /// Only the part of one-region with TLS and login
     Tls,
     /// Only the part of one-region with plain HTTP

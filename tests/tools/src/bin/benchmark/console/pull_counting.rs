@@ -1,6 +1,6 @@
-//! The CPU time that counting pulls adds to a tag GET.
+//! The CPU time that counting or recording pulls adds to a tag GET.
 //!
-//! One node counts and another does not. Both get the same requests at the same time, so noise affects them equally.
+//! One node does it and another does not. Both get the same requests at the same time, so noise affects them equally.
 
 use std::time::Duration;
 
@@ -28,8 +28,9 @@ async fn start(settings: Vec<(&'static str, String)>) -> Cluster {
     cluster
 }
 
-pub(crate) async fn measure(options: &Options, results: &mut Results) {
-    let clusters = [start(Vec::new()).await, start(vec![("reads.pull_count_interval", "\"off\"".to_owned())]).await];
+/// `key` is the setting that turns `feature` off.
+pub(crate) async fn measure(options: &Options, feature: &str, key: &'static str, results: &mut Results) {
+    let clusters = [start(Vec::new()).await, start(vec![(key, "\"off\"".to_owned())]).await];
     let (before, end) = (clusters.each_ref().map(cpu_seconds), Instant::now() + options.scaled(DURATION));
     let pull = async |connection| {
         let (clients, mut requests) = (clusters.each_ref().map(|cluster| cluster.at(0)), 0);
@@ -44,6 +45,6 @@ pub(crate) async fn measure(options: &Options, results: &mut Results) {
     };
     let requests: u64 = join_all((0..CONNECTIONS).map(pull)).await.into_iter().sum();
     let [on, off] = [0, 1].map(|node| (cpu_seconds(&clusters[node]) - before[node]) * 1e6 / requests as f64);
-    eprintln!("counting pulls: {on:.1} against {off:.1} µs of CPU per GET, {requests} GETs each");
-    results.add("CPU time that pull counting adds to a tag GET", (on / off - 1.0) * 100.0, PERCENT_MAX, "%");
+    eprintln!("{feature}: {on:.1} against {off:.1} µs of CPU per GET, {requests} GETs each");
+    results.add(&format!("CPU time that {feature} adds to a tag GET"), (on / off - 1.0) * 100.0, PERCENT_MAX, "%");
 }
