@@ -21,6 +21,7 @@ use crate::output::{CommandResult, fail};
 use crate::rejoin::member_options;
 use crate::seal;
 use crate::server::{consensus_config, format_store, socket_path};
+use crate::service_checks::former_nodes;
 
 /// What the operator has to know about the recovered state.
 #[derive(Default)]
@@ -36,6 +37,7 @@ impl Findings {
         if tls::drill::is_active() {
             config.mark_drill()?;
         }
+        former_nodes::record(config, &view.nodes()?)?;
         for row in mirror::paused_by_restore(view)? {
             self.paused.push(describe_pause(RemoteKind::Mirror, &row.name));
             batch.pause_mirror(row)?;

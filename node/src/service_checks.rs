@@ -1,7 +1,7 @@
 //! Runs the background checks that readiness depends on: both volumes, the siblings and the other regions.
 
 mod current_node;
-mod former_nodes;
+pub(crate) mod former_nodes;
 mod reports;
 mod siblings;
 

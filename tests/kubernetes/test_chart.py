@@ -173,6 +173,21 @@ class Templates(unittest.TestCase):
         self.assertEqual(sources({"metricsFrom": [prometheus]}), [[prometheus]])
         self.assertEqual(sources({"metricsFrom": []}), [])
 
+    def test_backup_destination_creates_a_key_unless_one_is_given(self) -> None:
+        backup = {"bucket": "s3://backups/paris"}
+        [created] = objects({"backup": backup}, "Secret")
+        self.assertTrue(created["immutable"])
+        volumes = pod_spec({"backup": backup})["volumes"]
+        self.assertIn(created["metadata"]["name"], [volume.get("secret", {}).get("secretName") for volume in volumes])
+        self.assertIn("LONGSHORE_BACKUP_KEY_FILE", environment({"backup": backup}))
+        self.assertEqual(objects({"backup": backup | {"keySecret": {"name": "keys"}}}, "Secret"), [])
+        self.assertEqual(objects({}, "Secret"), [])
+
+    def test_destructive_job_has_an_id(self) -> None:
+        [job] = objects({"maintenance": {"enabled": True, "args": ["recover", "--yes"]}}, "Job")
+        variable = {"name": "MAINTENANCE_JOB_ID", "value": job["metadata"]["annotations"]["longshore/job-id"]}
+        self.assertIn(variable, job["spec"]["template"]["spec"]["containers"][0]["env"])
+
     def test_services_add_no_variables(self) -> None:
         self.assertIs(pod_spec({})["enableServiceLinks"], False)
 

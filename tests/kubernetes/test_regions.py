@@ -49,7 +49,7 @@ class Maintenance(ReleaseTest):
 
     def test_scheduled_backup_is_restored_to_a_new_volume(self) -> None:
         self.create_claim("backups")
-        backup = {"existingClaim": "backups", "keySecret": {"name": "keys"}}
+        backup = {"existingClaim": "backups"}
         self.deploy("paris", ONE_POD | {"backup": backup}, "--wait")
         volume = self.get("pv", self.get("pvc/backups")["spec"]["volumeName"])
         backups = Path(volume["spec"]["local"]["path"])

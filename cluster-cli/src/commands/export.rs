@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use archive::destination::{Destination, OpenError};
-use archive::layout::{INDEX_FILE, INVENTORY_FILE};
+use archive::layout::{BASE_FILE, INDEX_FILE, INVENTORY_FILE};
 use clap::Args;
 use domain::Digest;
 use proto::admin::{ExportRequest, ExportSummary};
 use serde::Serialize;
 
 use self::download::{Download, Received};
+use self::inventory::Bases;
 use super::listing;
 use crate::output::{errln, outln, print_json, shell_word, units};
 use crate::{CommonArgs, Failure, Progress};
@@ -34,7 +35,8 @@ pub(crate) struct Export {
     #[arg(long = "output", value_name = "DIR|FILE.tar", value_parser = local_path)]
     #[arg(required_unless_present = "dry_run")]
     to: Option<PathBuf>,
-    /// Omit the blobs that the other site has: an inventory file, or an earlier export. May be repeated
+    /// Omit the blobs that the other site has: an inventory file, or an earlier export, which is verified. May be
+    /// repeated
     #[arg(long, value_name = "INVENTORY")]
     since: Vec<PathBuf>,
     /// Export what exists of images that lack a blob or a platform, and skip unreadable blobs
@@ -55,6 +57,8 @@ struct Report<'a> {
     prefix: &'a str,
     to: Option<&'a Path>,
     dry_run: bool,
+    /// The omitted blobs that were not read from an earlier export.
+    unchecked_blobs: u64,
     #[serde(flatten)]
     summary: &'a ExportSummary,
 }
@@ -75,16 +79,18 @@ pub(crate) async fn export(options: Export) -> Result<(), Failure> {
     let request =
         ExportRequest { prefix: prefix.clone(), allow_incomplete, dry_run, inventory_only, ..ExportRequest::default() };
     let endpoints = if dry_run || inventory_only { endpoints } else { endpoints.inside_placement(&prefix).await };
-    let download = Download { endpoints, request, base: inventory::read_all(&since)?, path: to.unwrap_or_default() };
+    let bases = Bases::read(&since)?;
+    let download = Download { endpoints, request, base: bases.usable(), path: to.unwrap_or_default() };
     let to = (!dry_run).then_some(download.path.as_path());
     let received = if dry_run || inventory_only { download.run(None).await? } else { write_layout(&download).await? };
     if inventory_only {
         inventory::write(&download.path, received.document(INVENTORY_FILE)?)?;
     }
     let summary = &received.summary;
-    warn(summary);
+    warn(summary, prefix.is_empty());
+    let unchecked_blobs = count_unchecked(&received, &bases);
     if output.json {
-        return print_json(&Report { prefix: &prefix, to, dry_run, summary });
+        return print_json(&Report { prefix: &prefix, to, dry_run, unchecked_blobs, summary });
     }
     let action = match to {
         None => "dry run: nothing was written; the export would be".to_owned(),
@@ -93,7 +99,17 @@ pub(crate) async fn export(options: Export) -> Result<(), Failure> {
     };
     outln!("{action} at revision {}", units::thousands(summary.revision));
     print_counts(summary);
+    if unchecked_blobs > 0 {
+        let blobs = units::count(unchecked_blobs, "omitted blob");
+        outln!("not checked: {blobs}, which --since only lists; to check them, also pass the exports that have them");
+    }
     Ok(())
+}
+
+fn count_unchecked(received: &Received, bases: &Bases) -> u64 {
+    let omitted = String::from_utf8_lossy(received.document(BASE_FILE).unwrap_or_default());
+    let omitted = archive::inventory::parse_base(&omitted).unwrap_or_default();
+    omitted.keys().filter(|digest| !bases.is_verified(digest)).count() as u64
 }
 
 async fn write_layout(download: &Download) -> Result<Received, Failure> {
@@ -144,7 +160,7 @@ fn check_complete(
     }
 }
 
-fn warn(summary: &ExportSummary) {
+fn warn(summary: &ExportSummary, is_backup: bool) {
     if !summary.is_newest {
         errln!("warning: the node has no quorum, so the export may be missing recent writes");
     }
@@ -153,7 +169,8 @@ fn warn(summary: &ExportSummary) {
         summary.missing_details.iter().for_each(|detail| errln!("  {}", domain::text::escape(detail)));
     }
     if summary.blocked > 0 {
-        errln!("warning: left out {}", units::count(summary.blocked, "blocked manifest"));
+        let layers = if is_backup { "; the layers are kept for a restore" } else { "" };
+        errln!("warning: left out {}{layers}", units::count(summary.blocked, "blocked manifest"));
         summary.blocked_details.iter().for_each(|detail| errln!("  {}", domain::text::escape(detail)));
     }
 }

@@ -25,6 +25,7 @@ const DEFAULT_PEER_PORT: u16 = 7000;
 #[command(after_help = "\
 Examples:
   cluster-cli init --region paris --name registry.example.com --acme --agree-terms
+  cluster-cli init --region paris --name registry.example.com --acme --agree-terms --backup s3://backups/longshore
   cluster-cli init --region paris --durability majority                  for a node that you have started
   cluster-cli init --region paris --member paris-1 --zone eu-west-3a     the first of several members
 

@@ -45,6 +45,10 @@ pub(super) struct SetupArgs {
     /// Credentials file of the bucket, which is copied for the node. Default: the machine's identity
     #[arg(long, value_name = "FILE", requires = "bucket")]
     bucket_credentials: Option<PathBuf>,
+    /// Take scheduled backups to this directory or bucket, and create their key. A bucket of the same provider as
+    /// --bucket uses its endpoint and credentials
+    #[arg(long, value_name = "DIR|URL", value_parser = config::backup_destination)]
+    backup: Option<String>,
     /// Any other key for the configuration file, such as storage.bucket_region=eu-west-3 (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = config::setting)]
     settings: Vec<(String, toml::Value)>,
@@ -124,11 +128,14 @@ async fn install(machine: &Machine, args: &SetupArgs, planned: &NodeConfig) -> R
     let config = NodeConfig::parse(&text).map_err(|error| Failure::failed(format!("{path}: {error}"), ""))?;
     let read = |file: &PathBuf| std::fs::read(file).map_err(|error| Failure::io("read", file, &error, ""));
     let credentials = args.bucket_credentials.as_ref().map(read).transpose()?;
-    machine.check(&config, credentials.as_deref(), args.dry_run).await?;
+    machine.check(&config, credentials.as_deref(), args).await?;
     if args.dry_run {
         outln!("{text}");
         errln!("this would be {path}; {}", config.describe_ports());
         return Err(Failure::new(Exit::DryRun, "dry run: nothing was changed", ""));
+    }
+    if args.backup.is_some() {
+        machine.prepare_backup(&config)?;
     }
     machine.write(&text, &config, credentials.as_deref())?;
     machine.start(&config, machine.existing.as_ref() != Some(&text)).await?;

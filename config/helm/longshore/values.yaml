@@ -102,7 +102,7 @@ bucket:
   # A credentials file. For workload identity, leave the name empty and set serviceAccount.annotations.
   credentialsSecret: {name: "", key: credentials}
 
-# Scheduled backups of the metadata. Set one destination to turn them on.
+# Scheduled backups of the metadata and the blobs. Set one destination to turn them on.
 backup:
   # A PersistentVolumeClaim other than the node's. With several pods, it must be ReadWriteMany.
   existingClaim: ""
@@ -111,7 +111,7 @@ backup:
   endpoint: ""
   region: ""
   credentialsSecret: {name: "", key: credentials}
-  # With this key, a backup also holds the cluster's keys, encrypted.
+  # Encrypts the cluster's keys in a backup. Default: Helm creates one, which Argo CD and `helm template` cannot keep.
   keySecret: {name: "", key: key}
   interval: 6h
   keep: 28

@@ -4,48 +4,60 @@
 //! that clients use.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use admin::Services;
-use domain::NodeId;
+use itertools::Itertools as _;
 use state::rows::Node;
 
 use crate::config::Config;
 use crate::peer_probe::find_members;
 
+/// The former peer addresses in `storage.data`, one per line. The state forgets the restored node's own.
+const FILE_NAME: &str = "former-peers";
 const INTERVAL: Duration = Duration::from_secs(10);
-const ADDRESSES_MAX: usize = 32;
+const ADDRESSES_MAX: usize = 64;
+
+/// Adds the addresses of the nodes that a new incarnation leaves behind. Blocks.
+pub(crate) fn record(config: &Config, nodes: &[Node]) -> io::Result<()> {
+    let path = config.storage.data.join(FILE_NAME);
+    let address = |node: &Node| config.peer.via.0.get(&node.id).unwrap_or(&node.peer_address).clone();
+    let current = nodes.iter().filter(|node| !node.removed).map(address);
+    let text = current.chain(read(&path)).unique().take(ADDRESSES_MAX).join("\n");
+    atomic_file::write(&path, text)
+}
+
+fn read(path: &Path) -> Vec<String> {
+    std::fs::read_to_string(path).unwrap_or_default().lines().take(ADDRESSES_MAX).map(str::to_owned).collect()
+}
 
 pub(super) async fn watch(services: &Services, config: &Config) {
-    let metadata = &services.metadata;
+    let path = config.storage.data.join(FILE_NAME);
+    let mut addresses = BTreeSet::from_iter(runtime::spawn_blocking(move || read(&path)).await.unwrap_or_default());
+    addresses.remove(&config.peer_address());
+    if addresses.is_empty() || tls::drill::is_active() {
+        return std::future::pending().await;
+    }
     loop {
-        let is_due = metadata.reads.is_recovered() && metadata.quorum().is_leader && !tls::drill::is_active();
-        let found = if is_due { find_separate(services, config).await } else { Vec::new() };
+        let found = find_separate(services, addresses.clone()).await;
         *services.checks.separate_nodes.lock() = found;
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-async fn find_separate(services: &Services, config: &Config) -> Vec<String> {
+async fn find_separate(services: &Services, addresses: BTreeSet<String>) -> Vec<String> {
     let metadata = &services.metadata;
-    let nodes = metadata.local_view().and_then(|view| view.nodes()).unwrap_or_default();
-    let members = find_members(metadata.identity().cluster, former_addresses(&nodes, config)).await;
+    let members = find_members(metadata.identity().cluster, addresses).await;
     // A node that is still starting, or of an older release, reports no incarnation.
     let own = metadata.incarnation().0;
     let separate = members.into_iter().filter(|(_, member)| ![0, own].contains(&member.incarnation));
-    let messages = separate.map(|(address, member)| {
+    let messages = separate.map(|(address, _)| {
         format!(
-            "node {} at {address} belongs to another incarnation of this cluster, and serves as a separate registry; \
-             copy any images that only it has, then stop it and run `longshore-node reset --yes` there",
-            NodeId(member.node)
+            "the node at {address} belongs to another incarnation of this cluster, and serves as a separate registry; \
+             copy any images that only it has, then stop it and run `longshore-node reset --yes` there"
         )
     });
     messages.collect()
-}
-
-/// The addresses of the nodes that were removed last, unless a current node has taken them.
-fn former_addresses(nodes: &[Node], config: &Config) -> BTreeSet<String> {
-    let is_in_use = |address: &str| nodes.iter().any(|node| !node.removed && node.peer_address == address);
-    let former = nodes.iter().rev().filter(|node| !is_in_use(&node.peer_address)).take(ADDRESSES_MAX);
-    former.map(|node| config.peer.via.0.get(&node.id).unwrap_or(&node.peer_address).clone()).collect()
 }

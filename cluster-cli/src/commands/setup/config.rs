@@ -14,6 +14,17 @@ pub(super) const PACKAGED: &str = include_str!("../../../../config/systemd/node.
 pub(super) const HEADER: &str =
     "# Written by cluster-cli. Edit it freely: `longshore-node config example` lists all keys. ";
 pub(super) const CREDENTIALS_FILE: &str = "bucket-credentials";
+const BACKUP_KEY_FILE: &str = "backup.key";
+/// The keys that say how a bucket is reached, in both `storage` and `backup`.
+const BUCKET_ACCESS_KEYS: [&str; 7] = [
+    "bucket_endpoint",
+    "bucket_region",
+    "bucket_credentials",
+    "bucket_ca_file",
+    "bucket_profile",
+    "bucket_account",
+    "bucket_virtual_hosted",
+];
 const DATA_PATH: &str = "/var/lib/longshore";
 /// The keys that a member may change with `--address` and `--public-address`.
 const ADDRESS_KEYS: [&str; 6] =
@@ -42,6 +53,25 @@ pub(super) fn setting(text: &str) -> Result<(String, Value), &'static str> {
     let is_key = |key: &str| key.split_once('.').is_some_and(|(section, name)| is_word(section) && is_word(name));
     let (key, value) = text.split_once('=').filter(|(key, _)| is_key(key)).ok_or("expected SECTION.KEY=VALUE")?;
     Ok((key.to_owned(), value.parse().unwrap_or_else(|_| value.into())))
+}
+
+fn scheme(url: &str) -> Option<&str> {
+    url.split_once("://").map(|(scheme, _)| scheme)
+}
+
+/// Parses `--backup` into a bucket's URL or an absolute path.
+pub(super) fn backup_destination(text: &str) -> Result<String, &'static str> {
+    let expected = "expected a directory, or a URL that starts with s3://, gs:// or az://";
+    match scheme(text) {
+        Some("s3" | "gs" | "az") => Ok(text.to_owned()),
+        Some(_) => Err(expected),
+        None => {
+            let path = std::path::absolute(text).map_err(|_| expected)?.display().to_string();
+            // The path goes into a unit file.
+            let is_plain = !path.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\'' | '\\'));
+            is_plain.then_some(path).ok_or("the path must not contain quotes, backslashes or control characters")
+        }
+    }
 }
 
 fn beside(path: &Path, name: &str) -> Value {
@@ -94,7 +124,24 @@ impl NodeConfig {
         {
             config.0.entry(key.to_owned()).or_insert(value);
         }
-        config
+        config.with_backup(path, args)
+    }
+
+    fn with_backup(mut self, path: &Path, args: &SetupArgs) -> NodeConfig {
+        let Some(destination) = args.backup.as_deref() else { return self };
+        let key = if scheme(destination).is_some() { "backup.bucket" } else { "backup.directory" };
+        self.0.insert(key.to_owned(), destination.into());
+        self.0.entry("backup.key_file".to_owned()).or_insert_with(|| beside(path, BACKUP_KEY_FILE));
+        let is_same_provider = self.text("storage.bucket").is_some_and(|url| scheme(url) == scheme(destination));
+        // The store's credentials must not go to another server.
+        if is_same_provider && self.text("backup.bucket_endpoint").is_none() {
+            for name in BUCKET_ACCESS_KEYS {
+                if let Some(value) = self.0.get(&format!("storage.{name}")).cloned() {
+                    self.0.entry(format!("backup.{name}")).or_insert(value);
+                }
+            }
+        }
+        self
     }
 
     /// This configuration with the options of a repeated command.
@@ -119,7 +166,7 @@ impl NodeConfig {
         self.0
             .extend(bucket_settings(path, args).into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
         self.0.extend(args.settings.iter().cloned());
-        self
+        self.with_backup(path, args)
     }
 
     pub(super) fn text(&self, key: &str) -> Option<&str> {
@@ -175,13 +222,15 @@ impl NodeConfig {
 }
 
 /// Returns the text that the file should have, or the keys that prevent its use. Only the package's file is replaced,
-/// or that of an earlier attempt if it loses no key. A member can only change its addresses. Any other file stays, and
-/// must have the planned values.
+/// or that of an earlier attempt if it loses no key. A member can only change its addresses, and add backups. Any
+/// other file stays, and must have the planned values.
 pub(super) fn reconcile(existing: Option<&str>, planned: &NodeConfig, has_joined: bool) -> Result<String, Vec<String>> {
     let Some(text) = existing else { return Ok(planned.render()) };
     let current = NodeConfig::parse(text).map_err(|error| vec![error])?;
     let differing = planned.0.iter().filter(|(key, value)| current.0.get(*key) != Some(value));
-    let is_allowed = !has_joined || differing.clone().all(|(key, _)| ADDRESS_KEYS.contains(&key.as_str()));
+    let adds_backup = |key: &str| key.starts_with("backup.") && !current.0.contains_key(key);
+    let is_allowed =
+        !has_joined || differing.clone().all(|(key, _)| ADDRESS_KEYS.contains(&key.as_str()) || adds_backup(key));
     let differing = differing.map(|(key, value)| format!("these options need {key} = {value}")).collect_vec();
     let dropped = current.0.keys().filter(|key| !planned.0.contains_key(*key)).collect_vec();
     if differing.is_empty() {
@@ -214,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn member_can_change_its_addresses_and_nothing_else() {
+    fn member_can_change_its_addresses_but_not_its_bucket() {
         let joined = plan(&SetupArgs::default(), "paris");
         let repeat = |args: &SetupArgs| {
             reconcile(Some(&joined.render()), &joined.clone().with_options(Path::new(CONFIG_PATH), args), true)
@@ -224,6 +273,35 @@ mod tests {
         let moved = repeat(&SetupArgs { address: Some([10, 0, 0, 2].into()), ..SetupArgs::default() }).unwrap();
         assert!(moved.matches("10.0.0.2").count() == 4 && !moved.contains("10.0.0.1"), "{moved}");
         assert!(repeat(&SetupArgs { bucket: Some("s3://a/b".into()), ..behind_nat }).is_err());
+    }
+
+    fn backup_to(destination: &str) -> SetupArgs {
+        SetupArgs { backup: Some(destination.to_owned()), ..SetupArgs::default() }
+    }
+
+    #[test]
+    fn member_can_add_backups_but_not_redirect_them() {
+        let first = plan(&backup_to("/mnt/first"), "paris");
+        assert_eq!(first.text("backup.key_file"), Some("/etc/longshore/backup.key"));
+        assert_eq!(reconcile(Some(&plan(&SetupArgs::default(), "paris").render()), &first, true), Ok(first.render()));
+        assert!(reconcile(Some(&first.render()), &plan(&backup_to("/mnt/second"), "paris"), true).is_err());
+    }
+
+    #[test]
+    fn backup_bucket_gets_the_credentials_of_the_store_only_at_the_same_server() {
+        let credentials = |destination: &str, settings: &[&str]| {
+            let args = SetupArgs {
+                bucket: Some("s3://blobs/paris".into()),
+                bucket_credentials: Some("file".into()),
+                settings: settings.iter().map(|text| setting(text).unwrap()).collect(),
+                ..backup_to(destination)
+            };
+            plan(&args, "paris").text("backup.bucket_credentials").map(str::to_owned)
+        };
+        assert_eq!(credentials("s3://backups", &[]).as_deref(), Some("/etc/longshore/bucket-credentials"));
+        assert_eq!(credentials("s3://backups", &["backup.bucket_endpoint=https://other.example.com"]), None);
+        assert_eq!(credentials("gs://backups", &[]), None);
+        assert_eq!(credentials("/mnt/backups", &[]), None);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The files, ports and service manager of the machine that is being set up.
 
+mod backup;
+
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::{TcpListener, UdpSocket};
@@ -66,13 +68,9 @@ impl Machine {
         &self,
         config: &NodeConfig,
         credentials: Option<&[u8]>,
-        is_dry_run: bool,
+        args: &SetupArgs,
     ) -> Result<(), Failure> {
-        for path in [self.path.as_path(), config.data()] {
-            let directory = path.ancestors().find(|it| it.is_dir()).unwrap_or(Path::new("."));
-            access(directory, Access::WRITE_OK)
-                .map_err(|error| Failure::io("write to", directory, &error.into(), SUDO_HINT))?;
-        }
+        [self.path.as_path(), config.data()].into_iter().try_for_each(check_writable)?;
         self.check_ports(config)?;
         let failed = |error| Failure::io("write to", &std::env::temp_dir(), &error, "");
         let scratch = tempfile::tempdir().map_err(failed)?;
@@ -83,14 +81,21 @@ impl Machine {
         // Only the service gets the credentials in `node.env`.
         let has_credentials = credentials.is_some() || !self.path.with_file_name("node.env").exists();
         let tests_bucket =
-            config.text("storage.bucket").is_some() && has_credentials && !is_dry_run && !self.has_joined();
+            config.text("storage.bucket").is_some() && has_credentials && !args.dry_run && !self.has_joined();
+        let mut variables = if args.backup.is_some() { self.check_backup(config, scratch.path())? } else { Vec::new() };
+        if credentials.is_some() {
+            variables.push(("LONGSHORE_STORAGE_BUCKET_CREDENTIALS", copy.clone()));
+            if config.text("backup.bucket_credentials") == config.text("storage.bucket_credentials") {
+                variables.push(("LONGSHORE_BACKUP_BUCKET_CREDENTIALS", copy));
+            }
+        }
         for subject in ["config"].into_iter().chain(tests_bucket.then_some("store")) {
             let mut command = Command::new(&self.program);
             command.args([subject, "check", "--config", "node.toml"]).current_dir(scratch.path());
             command.envs(
                 (subject == "store" || !config.data().exists()).then_some(("LONGSHORE_STORAGE_DATA", scratch.path())),
             );
-            command.envs(credentials.map(|_| ("LONGSHORE_STORAGE_BUCKET_CREDENTIALS", &copy)));
+            command.envs(variables.clone());
             if let Some(user) = &self.user {
                 command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
             }
@@ -126,13 +131,21 @@ impl Machine {
             self.write_file(&self.path, text.as_bytes(), 0o644)?;
             errln!("wrote {}", self.path.display());
         }
-        let data = config.data();
+        self.create_directory(config.data())
+    }
+
+    /// A new directory belongs to the node. An existing one stays as it is.
+    fn create_directory(&self, path: &Path) -> Result<(), Failure> {
         let create = || {
-            data.parent().map(fs::create_dir_all).transpose()?;
-            fs::DirBuilder::new().mode(0o700).create(data)?;
-            self.hand_to_node(data)
+            path.parent().map(fs::create_dir_all).transpose()?;
+            fs::DirBuilder::new().mode(0o700).create(path)?;
+            self.hand_to_node(path)
         };
-        if data.exists() { Ok(()) } else { create().map_err(|error| Failure::io("create", data, &error, SUDO_HINT)) }
+        if path.exists() { Ok(()) } else { create().map_err(|error| Failure::io("create", path, &error, SUDO_HINT)) }
+    }
+
+    fn is_service(&self) -> bool {
+        self.user.is_some() && Path::new("/run/systemd/system").exists()
     }
 
     fn hand_to_node(&self, path: &Path) -> io::Result<()> {
@@ -155,7 +168,7 @@ impl Machine {
     }
 
     pub(super) async fn start(&self, config: &NodeConfig, has_changed: bool) -> Result<(), Failure> {
-        if self.user.is_none() || !Path::new("/run/systemd/system").exists() {
+        if !self.is_service() {
             return if is_running(config) && !has_changed { Ok(()) } else { Err(self.manual_start()) };
         }
         if !Path::new(LOW_PORTS_PATH).exists() {
@@ -187,6 +200,12 @@ impl Machine {
         Failure::unavailable(message, "leave it running, and repeat this cluster-cli command")
             .with_details(vec![format!("{as_user}{program} --config {path}")])
     }
+}
+
+/// The path need not exist yet.
+fn check_writable(path: &Path) -> Result<(), Failure> {
+    let directory = path.ancestors().find(|it| it.is_dir()).unwrap_or(Path::new("."));
+    access(directory, Access::WRITE_OK).map_err(|error| Failure::io("write to", directory, &error.into(), SUDO_HINT))
 }
 
 fn is_running(config: &NodeConfig) -> bool {

@@ -1,3 +1,10 @@
+{{/* The name of the Secret in which the chart creates the backup key. Empty without backups, or with a key of the user. */}}
+{{- define "longshore.createdBackupKey" -}}
+{{- $v := .Values -}}
+{{- $hasKey := or $v.backup.keySecret.name (($v.config).backup).key_file (($v.configSecrets).backup).key_file -}}
+{{- if and (or $v.backup.existingClaim $v.backup.bucket) (not $hasKey) }}{{ include "longshore.fullname" . }}-backup-key{{ end -}}
+{{- end }}
+
 {{/* The configuration keys that name a file, each with its Secret, as YAML. */}}
 {{- define "longshore.secretFiles" -}}
 {{- $v := .Values }}{{ $files := include "longshore.bootstrapFiles" . | fromYaml -}}
@@ -9,6 +16,7 @@
 -}}
   {{- if $secret.name }}{{ $_ := set $files $key $secret }}{{ end -}}
 {{- end -}}
+{{- with include "longshore.createdBackupKey" . }}{{ $_ := set $files "backup.key_file" (dict "name" . "key" "key") }}{{ end -}}
 {{- range $section, $secrets := $v.configSecrets }}{{ range $name, $secret := $secrets -}}
   {{- include "longshore.addKey" (list $files (print $section "." $name) $secret) -}}
 {{- end }}{{ end -}}

@@ -1,5 +1,6 @@
 //! `init` and `join` set machines up. `tests/dns/journey` does the same with systemd, ACME and Docker.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -102,6 +103,26 @@ async fn second_machine_inherits_the_name_the_certificate_and_the_login() {
     tokyo.registry(&printed).push_image_with_retries("app", "v1", &image, WAIT_TIMEOUT).await.unwrap();
     paris.registry(&printed).pull_image("app", "v1", &image).await.unwrap();
     assert!(minio.is_none_or(|minio| !minio.objects("tokyo").is_empty()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn backup_option_creates_the_key_once_and_starts_the_schedule() {
+    let mut machine = Machine::new();
+    let init = format!("{INIT} --external-dns --backup backups");
+    assert!(machine.attempt(&format!("{init} --dry-run"), 0).contains("key_file"));
+    assert!(machine.attempt(&init.replace("backups", "ftp://backups"), 2).contains("s3://"));
+    assert_eq!(std::fs::read_dir(&machine.directory).unwrap().count(), 2);
+    assert!(machine.attempt(&init, 3).contains("created the backup key"));
+    let key = std::fs::read(machine.file("backup.key")).unwrap();
+    assert_eq!(std::fs::metadata(machine.file("backup.key")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(machine.set_up(&init).await.contains("keep a copy"));
+    assert_eq!(std::fs::read(machine.file("backup.key")).unwrap(), key);
+    wait::until("a backup", WAIT_TIMEOUT, || async {
+        let mut files = std::fs::read_dir(machine.file("backups")).unwrap().flatten();
+        files.find(|file| file.path().extension().is_some_and(|it| it == "backup")).ok_or_else(String::new)
+    })
+    .await;
 }
 
 #[test]

@@ -4,4 +4,5 @@ mod export;
 mod fixture;
 mod layout;
 mod saved;
+mod series;
 mod storage;

@@ -19,9 +19,7 @@ pub use self::store::OpenError;
 use self::store::{Found, Store};
 use crate::layout;
 use crate::slice::{Slice, invalid};
-use crate::verify::Verifier;
-
-const READ_BYTES: u64 = 1 << 20;
+use crate::verify::{READ_BYTES, Verifier};
 
 /// The blob that is being written.
 struct Partial {

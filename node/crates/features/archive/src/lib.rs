@@ -12,7 +12,8 @@
 //! index, inventory   the names in an OCI layout; lists of digests
 //! provenance         where and when an export was taken
 //! layout, storage    paths in an OCI layout, and in the storage of CNCF distribution
-//! slice, verify      a range of a file; digest checks
+//! verify             digest checks
+//! slice              a range of a file
 //! ```
 
 pub mod chart;
@@ -27,4 +28,4 @@ pub mod slice;
 pub mod storage;
 pub mod tarball;
 pub mod tree;
-mod verify;
+pub mod verify;

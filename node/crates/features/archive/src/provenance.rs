@@ -18,6 +18,8 @@ pub struct Provenance {
     pub caches: BTreeSet<String>,
     /// For each repository, the parts of its images that were not fetched from another registry yet.
     pub unfetched: BTreeMap<String, BTreeSet<Digest>>,
+    /// For each repository, the manifests that are left out because of a block.
+    pub blocked: BTreeMap<String, BTreeSet<Digest>>,
 }
 
 impl Provenance {
@@ -28,8 +30,10 @@ impl Provenance {
         text.extend(self.incarnation.iter().map(|incarnation| format!("# incarnation {incarnation}\n")));
         text.extend(self.prefix.iter().map(|prefix| format!("# prefix /{prefix}\n")));
         text.extend(self.caches.iter().map(|prefix| format!("# cache {prefix}\n")));
-        for (repository, digests) in &self.unfetched {
-            text.extend(digests.iter().map(|digest| format!("# unfetched {repository} {digest}\n")));
+        for (key, repositories) in [("unfetched", &self.unfetched), ("blocked", &self.blocked)] {
+            for (repository, digests) in repositories {
+                text.extend(digests.iter().map(|digest| format!("# {key} {repository} {digest}\n")));
+            }
         }
         text
     }
@@ -45,15 +49,20 @@ impl Provenance {
                 "incarnation" => parsed.incarnation = Some(value.parse().ok()?),
                 "prefix" => parsed.prefix = Some(value.strip_prefix('/')?.to_owned()),
                 "cache" => parsed.caches.extend([value.to_owned()]),
-                "unfetched" => {
-                    let (repository, digest) = value.split_once(' ')?;
-                    parsed.unfetched.entry(repository.to_owned()).or_default().insert(digest.parse().ok()?);
-                }
+                "unfetched" => add_digest(&mut parsed.unfetched, value)?,
+                "blocked" => add_digest(&mut parsed.blocked, value)?,
                 _ => {}
             }
         }
         Some(parsed)
     }
+}
+
+/// `value` is a repository and a digest.
+fn add_digest(repositories: &mut BTreeMap<String, BTreeSet<Digest>>, value: &str) -> Option<()> {
+    let (repository, digest) = value.split_once(' ')?;
+    repositories.entry(repository.to_owned()).or_default().insert(digest.parse().ok()?);
+    Some(())
 }
 
 #[cfg(test)]
@@ -70,6 +79,7 @@ mod tests {
             prefix: Some(String::new()),
             caches: ["hub".to_owned()].into(),
             unfetched: [("hub/app".to_owned(), [Digest::Sha256([1; 32])].into())].into(),
+            blocked: [("team/app".to_owned(), [Digest::Sha256([2; 32])].into())].into(),
         };
         for provenance in [full, Provenance::default()] {
             let text = inventory::render(&provenance, std::iter::empty());

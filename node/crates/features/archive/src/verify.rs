@@ -1,9 +1,24 @@
 //! Checks content against its digest.
 
+use std::io;
+
 use domain::Digest;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::manifest::digest_of;
 use ring::digest::Context;
+
+use crate::slice::Slice;
+
+pub(crate) const READ_BYTES: u64 = 1 << 20;
+
+/// Reads the whole file.
+pub fn has_digest(file: &Slice, digest: Digest) -> io::Result<bool> {
+    let mut verifier = Verifier::new(digest);
+    for offset in (0..file.size).step_by(READ_BYTES as usize) {
+        verifier.update(&file.read_at(offset, READ_BYTES)?);
+    }
+    Ok(verifier.matches())
+}
 
 pub(crate) struct Verifier {
     expected: Digest,

@@ -70,6 +70,11 @@ impl Job {
             && (listed.is_empty() || listed.binary_search_by(|name| name.as_str().cmp(source.as_str())).is_ok())
     }
 
+    /// False before the first pass has ended, and while an incremental export waits for its base.
+    pub(crate) fn has_loaded_export(&self) -> bool {
+        self.progress.passes > 0 && self.progress.error.is_empty()
+    }
+
     /// True if a following job lacks something that only another pass brings.
     pub(crate) fn has_failures(&self) -> bool {
         self.progress.counts.failed > 0 || !self.progress.feed.pass_error.is_empty() || self.rollback().is_some()

@@ -17,6 +17,7 @@ mod ranking;
 mod referrers;
 mod refill;
 mod rollback;
+mod series;
 mod throttle;
 
 use std::collections::BTreeMap;
@@ -86,6 +87,8 @@ pub(crate) struct Pass {
     referrer_failures: Mutex<ReferrerFailures>,
     /// The newer exports that a restore has loaded already. Read when the pass starts.
     newer: OnceLock<Vec<Replay>>,
+    /// The other jobs that read a newer export of the same cluster. Read when the pass starts.
+    successors: OnceLock<Vec<Job>>,
 }
 
 #[derive(Default)]
@@ -162,6 +165,7 @@ impl Pass {
             throttle: Throttle::default(),
             referrer_failures: Mutex::default(),
             newer: OnceLock::new(),
+            successors: OnceLock::new(),
         })
     }
 
@@ -173,6 +177,8 @@ impl Pass {
             }
             let newer = self.newer_replays()?;
             self.newer.get_or_init(|| newer.into_iter().map(|(_, replay)| replay).collect());
+            let successors = self.read_successors()?;
+            self.successors.get_or_init(|| successors);
             if self.mode == Mode::Copy && self.source.is_delta() && !is_restoring {
                 let (services, job, source) = (self.services.clone(), self.job.clone(), self.source.clone());
                 Pass::plan(services, job, source, Arc::default()).run().await?;

@@ -32,6 +32,9 @@ pub(crate) struct Settings {
     pub(crate) options: Options,
     pub(crate) kind: SourceKind,
     pub(crate) export: Option<ExportId>,
+    /// That export lists every image under this prefix. Unknown in the jobs of earlier releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) export_prefix: Option<String>,
     /// The exports with which restores of this name have decided tags, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) replays: Vec<Replay>,
@@ -107,6 +110,10 @@ pub(crate) struct ExportId {
 }
 
 impl ExportId {
+    pub(crate) fn is_newer_than(&self, other: &ExportId) -> bool {
+        self.cluster == other.cluster && self.position > other.position
+    }
+
     pub(crate) fn of(source: &dyn Source) -> Option<ExportId> {
         let export = source.provenance()?;
         Some(ExportId { cluster: export.cluster.clone()?, position: (export.incarnation?, export.revision) })

@@ -11,6 +11,7 @@ use proto::admin::{
     ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest,
 };
 use remotes::OperationError;
+use state::access::covers;
 use state::rows::{ImportJob, Region, Remote, RemoteKind};
 use state::{View, view};
 
@@ -155,6 +156,10 @@ impl Handle {
         }
         let source = self.services.open(job).await.map_err(unusable)?;
         job.settings.export = ExportId::of(&*source);
+        job.settings.export_prefix = source.provenance().and_then(|export| export.prefix.clone());
+        if let Some(row) = self.services.reads.local_view()?.import(&job.row.name)? {
+            check_export_order(&Job::decode(row)?, job)?;
+        }
         job.settings.kind = source.kind();
         job.settings.home_node = is_storage(&job.row.remote.url).then(|| self.services.reads.identity().node.0);
         job.row.moves_imported_tags = source.kind() == SourceKind::Layout;
@@ -243,6 +248,22 @@ fn is_repetition(old: &Job, new: &Job) -> bool {
     (before.url == after.url || is_next_export)
         && (&before.username, &before.credential_helper) == (&after.username, &after.credential_helper)
         && settings(old) == settings(new)
+}
+
+/// A job forgets its earlier export, so it could not tell later which tags came from the newer one.
+fn check_export_order(old: &Job, new: &Job) -> Result<(), OperationError> {
+    let exports = old.settings.export.as_ref().zip(new.settings.export.as_ref());
+    let prefixes = old.settings.export_prefix.as_ref().zip(new.settings.export_prefix.as_ref());
+    let is_overlapping = old.row.names.prefix == new.row.names.prefix
+        && prefixes.is_none_or(|(first, second)| covers(first, second) || covers(second, first));
+    let is_backwards = exports.is_some_and(|(loaded, given)| loaded.is_newer_than(given)) && old.has_loaded_export();
+    if !is_backwards || !is_overlapping || new.row.overwrites || new.settings.options.restore {
+        return Ok(());
+    }
+    Err(OperationError::invalid(
+        format!("import `{}` has loaded a newer export of the same cluster", old.row.name),
+        "to add only the images that are missing, choose another name; to move tags back, add --overwrite --replace",
+    ))
 }
 
 /// True if the request has no connection, or only repeats the address.

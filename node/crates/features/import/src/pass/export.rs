@@ -83,6 +83,14 @@ impl Pass {
         Ok(was_cached && (is_cached_here || self.job.settings.options.restore))
     }
 
+    /// True in a restore for a manifest that is blocked here, and that the export lacks only because it was blocked.
+    pub(super) fn is_kept_by_block(&self, repository: &RepositoryName, digest: Digest) -> Result<bool, Failure> {
+        let blocked = self.source.provenance().and_then(|export| export.blocked.get(repository.as_str()));
+        Ok(self.job.settings.options.restore
+            && blocked.is_some_and(|blocked| blocked.contains(&digest))
+            && self.view()?.block_within(repository, digest)?.is_some())
+    }
+
     pub(super) fn is_unfetched(&self, repository: &Repository, digest: &Digest) -> bool {
         let unfetched = self.source.provenance().and_then(|export| export.unfetched.get(repository.source.as_str()));
         unfetched.is_some_and(|unfetched| unfetched.contains(digest))

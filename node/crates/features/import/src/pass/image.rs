@@ -79,7 +79,9 @@ pub(super) async fn visit(
     first: &OnceLock<Document>,
     turn: Option<&CancellationToken>,
 ) -> Result<bool, Failure> {
-    let is_ignored = pass.is_cache(&repository.source, &repository.target)? || pass.is_overtaken(&repository.target);
+    let is_ignored = pass.is_cache(&repository.source, &repository.target)?
+        || pass.is_overtaken(&repository.target)
+        || pass.is_left_to_successor(repository, &entry.reference);
     if is_ignored || pass.should_skip_partial(repository, &entry.reference).await? {
         let mut tally = pass.tally.lock();
         if pass.mode == Mode::Verify {
@@ -239,6 +241,10 @@ impl ImageCopy<'_> {
             Some(local) => local,
         };
         let difference = format!("the tag is {} here and {digest} at the source", local.digest);
+        if let Some(name) = self.pass.successor_of_tag(self.repository, tag, &local)? {
+            self.report_conflict(tag, &format!("{difference}; import `{name}` has loaded a newer export, so it stays"));
+            return Ok(None);
+        }
         let reason = match ownership {
             TagOwnership::Local if self.pass.job.settings.options.restore => {
                 format!("{difference}; it was set after the restore, so it stays")

@@ -145,7 +145,9 @@ impl Pass {
                 // The job's filters no longer select it, or the export is of another prefix.
                 (None, _) => continue,
             };
-            self.compare_repository(scope, &source, target, &names, &mut comparison).await?;
+            if !self.has_successor(&source, target) {
+                self.compare_repository(scope, &source, target, &names, &mut comparison).await?;
+            }
         }
         Ok(comparison)
     }
@@ -187,7 +189,10 @@ impl Pass {
             last = page.get(PAGE_ROWS - 1).map(|(tag, _)| tag.to_string());
             for (tag, row) in page {
                 let is_selected = self.job.settings.options.selects_tag(tag.as_str()) || tag_subject(&tag).is_some();
-                if is_selected && scope.owns_tag(&self.view()?, &name, &tag, &row)? {
+                if is_selected
+                    && scope.owns_tag(&self.view()?, &name, &tag, &row)?
+                    && !self.is_kept_by_block(&name, row.digest)?
+                {
                     imported.push((tag, row.digest));
                 }
             }

@@ -80,17 +80,36 @@ impl Pass {
                 );
             }
             let result = match self.refill_blobs(repository, &blobs).await {
-                // A cache fetches it again.
-                Ok(Some(lost)) if self.view()?.upstream_of(name)?.is_none() => Err(Failure::Permanent(format!(
-                    "no region and no export has blob {lost}; add the --base that has it, push the image again, or \
-                     delete it"
-                ))),
-                other => other,
+                Ok(Some(lost)) => self.explain_loss(name, digest, lost)?.map_or(Ok(()), Err),
+                other => other.map(drop),
             };
             let tag = self.view()?.tags_of(name, &digest, 1)?.pop();
             self.park(name.as_str(), &tag.map_or(Reference::Digest(digest), Reference::Tag).to_string(), result)
                 .map(drop)
         })
+    }
+
+    /// `None` if the loss of a manifest's blob is not to be reported.
+    fn explain_loss(&self, name: &RepositoryName, digest: Digest, lost: Digest) -> Result<Option<Failure>, Failure> {
+        let view = self.view()?;
+        if view.upstream_of(name)?.is_some() {
+            // A cache fetches it again.
+            return Ok(None);
+        }
+        if view.block_within(name, digest)?.is_none() {
+            return Ok(Some(Failure::Permanent(format!(
+                "no region and no export has blob {lost}; add the --base that has it, push the image again, or delete \
+                 it"
+            ))));
+        }
+        if self.mode == Mode::Verify {
+            self.tally.lock().note("the layers of blocked images that no export has");
+            return Ok(None);
+        }
+        Ok(Some(Failure::Skipped(format!(
+            "it is blocked, and the export left out its layers; before `import finish`, delete it with `cluster-cli \
+             image delete {name}@{digest} --force`, which keeps the block"
+        ))))
     }
 
     /// Returns a blob that stays lost.

@@ -155,6 +155,9 @@ impl Pass {
     }
 
     fn is_prunable(&self, scope: &Scope, target: &RepositoryName, digest: &Digest) -> Result<bool, Failure> {
+        if self.is_kept_by_block(target, *digest)? {
+            return Ok(false);
+        }
         let view = self.view()?;
         for tag in view.tags_of(target, digest, ENTRIES_MAX)? {
             // A dry run has not moved or deleted the job's tags.

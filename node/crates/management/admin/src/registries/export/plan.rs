@@ -130,7 +130,7 @@ impl Planner<'_> {
             }
             // Security control: block-export
             if let Some(block) = self.view.block_within(name, *digest)? {
-                self.plan.report_blocked(format!("{name}@{digest}: {}", block.reason));
+                self.leave_out_blocked(name, digest, &block.reason, is_backup)?;
                 continue;
             }
             digests.push(*digest);
@@ -159,6 +159,24 @@ impl Planner<'_> {
         self.plan.summary.manifests += digests.len() as u64;
         digests.iter().try_for_each(|digest| self.add_entries(name, *digest, in_index.contains(digest), &times))?;
         subjects.iter().try_for_each(|subject| self.add_referrers_tag(name, subject))
+    }
+
+    /// A backup keeps the blobs, which a restore of the metadata needs. Without the manifest, no import copies them.
+    fn leave_out_blocked(
+        &mut self,
+        name: &RepositoryName,
+        digest: &Digest,
+        reason: &str,
+        is_backup: bool,
+    ) -> Result<(), Error> {
+        self.plan.report_blocked(format!("{name}@{digest}: {reason}"));
+        self.plan.provenance.blocked.entry(name.to_string()).or_default().insert(*digest);
+        if is_backup {
+            for child in self.view.children(name, digest)?.into_iter().filter(|child| !child.manifest) {
+                self.add_blob(name, child.digest)?;
+            }
+        }
+        self.plan.check_limits()
     }
 
     /// True for a database of Trivy that is not active, and that no tag or index refers to.

@@ -1,0 +1,85 @@
+//! Creates what `--backup` needs on the machine: the key, the directory, and the service's access to it.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use domain::digest::encode_hex;
+
+use super::{Machine, check_writable};
+use crate::Failure;
+use crate::commands::setup::config::NodeConfig;
+use crate::commands::token::new_secret;
+use crate::output::errln;
+
+const DROP_IN_PATH: &str = "/etc/systemd/system/longshore.service.d/backup.conf";
+/// The unit hides these from the service, or replaces them with temporary ones.
+const HIDDEN_DIRECTORIES: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
+fn directory(config: &NodeConfig) -> Option<&Path> {
+    config.text("backup.directory").map(Path::new)
+}
+
+fn key_file(config: &NodeConfig) -> Option<&Path> {
+    config.text("backup.key_file").map(Path::new)
+}
+
+impl Machine {
+    /// Returns the variables that let `config check` use `scratch` in place of what is not created yet.
+    pub(super) fn check_backup(
+        &self,
+        config: &NodeConfig,
+        scratch: &Path,
+    ) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+        let mut variables = Vec::new();
+        if let Some(directory) = directory(config) {
+            if self.is_service() && HIDDEN_DIRECTORIES.iter().any(|hidden| directory.starts_with(hidden)) {
+                let message = format!("the service cannot see {}", directory.display());
+                return Err(Failure::usage(message, "choose another directory, such as /var/backups/longshore"));
+            }
+            if !directory.exists() {
+                check_writable(directory)?;
+                variables.push(("LONGSHORE_BACKUP_DIRECTORY", scratch.join("backups")));
+            }
+        }
+        if let Some(missing) = key_file(config).filter(|file| !file.exists()) {
+            check_writable(missing)?;
+            let temporary = scratch.join("backup.key");
+            self.write_key(&temporary)?;
+            variables.push(("LONGSHORE_BACKUP_KEY_FILE", temporary));
+        }
+        Ok(variables)
+    }
+
+    /// An existing key is kept, because earlier backups need it.
+    pub(in crate::commands::setup) fn prepare_backup(&self, config: &NodeConfig) -> Result<(), Failure> {
+        if let Some(directory) = directory(config) {
+            // The directory may be inside it.
+            self.create_directory(config.data())?;
+            self.create_directory(directory)?;
+            if self.is_service() {
+                let path = directory.display().to_string().replace('%', "%%");
+                let drop_in = format!("[Service]\nReadWritePaths=\"-{path}\"\n");
+                self.write_file(Path::new(DROP_IN_PATH), drop_in.as_bytes(), 0o644)?;
+            }
+            let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+            if device(directory) == device(config.data()) {
+                errln!("warning: {} is on the same disk as the node's data, and is lost with it", directory.display());
+            }
+        }
+        let Some(file) = key_file(config) else { return Ok(()) };
+        if file.symlink_metadata().is_ok() {
+            errln!("backups use the existing key {}", file.display());
+        } else {
+            self.write_key(file)?;
+            errln!("created the backup key {}", file.display());
+        }
+        errln!("keep a copy away from this machine and from the backups, such as in a password manager");
+        errln!("without it, a restore loses the cluster's keys and stored secrets");
+        Ok(())
+    }
+
+    fn write_key(&self, path: &Path) -> Result<(), Failure> {
+        self.write_file(path, format!("{}\n", encode_hex(&new_secret()?)).as_bytes(), 0o640)
+    }
+}

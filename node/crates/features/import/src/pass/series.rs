@@ -1,0 +1,127 @@
+//! Keeps the import of an export from undoing what a newer export of the same cluster has brought.
+
+use domain::{Reference, RepositoryName, Tag};
+use state::access::covers;
+use state::command::Ingest;
+use state::rows::TagRow;
+
+use super::Pass;
+use super::listing::Repository;
+use crate::failure::Failure;
+use crate::job::Job;
+use crate::settings::ExportId;
+
+/// True if `job`, which reads `export`, must leave the work of `other` alone. Restores order themselves, and
+/// `--overwrite` applies to everything that existed before the job.
+fn yields_to(job: &Job, export: &ExportId, other: &Job) -> bool {
+    let is_newer = other.settings.export.as_ref().is_some_and(|other| other.is_newer_than(export));
+    let are_restores = job.settings.options.restore && other.settings.options.restore;
+    let is_overwritten = job.row.overwrites && other.row.created < job.row.created;
+    is_newer && other.row.name != job.row.name && !are_restores && !is_overwritten
+}
+
+/// True if the job has copied `source` to `target`, or would have if its export had that repository.
+fn has_loaded(job: &Job, source: &RepositoryName, target: &RepositoryName) -> bool {
+    job.has_loaded_export()
+        && job.settings.export_prefix.as_ref().is_some_and(|prefix| covers(prefix, source.as_str()))
+        && job.selects(source)
+        && job.row.names.to_local(source.as_str()).as_ref() == Some(target)
+}
+
+impl Pass {
+    /// The jobs whose exports are newer than this one's.
+    pub(super) fn read_successors(&self) -> Result<Vec<Job>, Failure> {
+        let Some(export) = ExportId::of(&*self.source) else { return Ok(Vec::new()) };
+        let mut successors = Vec::new();
+        for row in self.view()?.imports()? {
+            let other = Job::decode(row)?;
+            if yields_to(&self.job, &export, &other) {
+                successors.push(other);
+            }
+        }
+        Ok(successors)
+    }
+
+    fn successors_for(&self, source: &RepositoryName, target: &RepositoryName) -> Vec<&Job> {
+        self.successors.get().into_iter().flatten().filter(|job| has_loaded(job, source, target)).collect()
+    }
+
+    /// True if a newer export has been loaded into the repository, so that this one must not prune there.
+    pub(super) fn has_successor(&self, source: &RepositoryName, target: &RepositoryName) -> bool {
+        !self.successors_for(source, target).is_empty()
+    }
+
+    /// True if a job that started later has replaced the image, or has deleted it on purpose.
+    pub(super) fn is_left_to_successor(&self, repository: &Repository, image: &Reference) -> bool {
+        self.successors_for(&repository.source, &repository.target).into_iter().any(|job| {
+            let options = &job.settings.options;
+            let is_selected = match image {
+                Reference::Tag(tag) => options.selects_tag(tag.as_str()),
+                Reference::Digest(_) => options.tags.is_empty(),
+            };
+            let prunes = options.prune || !job.settings.replays.is_empty();
+            prunes && is_selected && job.row.created > self.job.row.created
+        })
+    }
+
+    /// The job whose newer export decides an existing tag.
+    pub(super) fn successor_of_tag(
+        &self,
+        repository: &Repository,
+        tag: &Tag,
+        row: &TagRow,
+    ) -> Result<Option<String>, Failure> {
+        let mut successors = self.successors_for(&repository.source, &repository.target).into_iter();
+        if let Some(job) = successors.find(|job| job.settings.options.selects_tag(tag.as_str())) {
+            return Ok(Some(job.row.name.clone()));
+        }
+        // The tag's last writer may have started during this pass.
+        let Some((export, name)) = ExportId::of(&*self.source).zip(Ingest::job_of(&row.actor)) else { return Ok(None) };
+        let writer = self.view()?.import(name)?.map(Job::decode).transpose()?;
+        Ok(writer.filter(|writer| yields_to(&self.job, &export, writer)).map(|writer| writer.row.name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use domain::Revision;
+
+    use super::*;
+
+    fn export(cluster: &str, revision: u64) -> ExportId {
+        ExportId { cluster: cluster.to_owned(), position: (1, revision) }
+    }
+
+    fn job(created: u64, export: ExportId) -> Job {
+        let mut job = Job::default();
+        job.row.name = format!("job-{created}");
+        job.row.created = Revision(created);
+        job.settings.export = Some(export);
+        job.settings.export_prefix = Some("team".to_owned());
+        job.progress.passes = 1;
+        job
+    }
+
+    #[test]
+    fn job_yields_only_to_a_newer_export_of_its_cluster() {
+        let own = export("a", 20);
+        let mut older = job(5, own.clone());
+        for (other, expected) in [(export("a", 21), true), (export("a", 20), false), (export("b", 21), false)] {
+            assert_eq!(yields_to(&older, &own, &job(4, other)), expected);
+        }
+        older.row.overwrites = true;
+        assert!(!yields_to(&older, &own, &job(4, export("a", 21))));
+        assert!(yields_to(&older, &own, &job(6, export("a", 21))));
+    }
+
+    #[test]
+    fn newer_export_counts_only_where_it_was_loaded() {
+        let [app, other, copy] = ["team/app", "ops/app", "copy/team/app"].map(|it| RepositoryName::parse(it).unwrap());
+        let mut newer = job(6, export("a", 21));
+        assert!(has_loaded(&newer, &app, &app));
+        assert!(!has_loaded(&newer, &other, &other));
+        assert!(!has_loaded(&newer, &app, &copy));
+        newer.progress.error = "a base is missing".to_owned();
+        assert!(!has_loaded(&newer, &app, &app));
+    }
+}
