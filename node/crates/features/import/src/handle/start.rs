@@ -260,10 +260,11 @@ fn check_export_order(old: &Job, new: &Job) -> Result<(), OperationError> {
     if !is_backwards || !is_overlapping || new.row.overwrites || new.settings.options.restore {
         return Ok(());
     }
-    Err(OperationError::invalid(
-        format!("import `{}` has loaded a newer export of the same cluster", old.row.name),
-        "to add only the images that are missing, choose another name; to move tags back, add --overwrite --replace",
-    ))
+    Err(OperationError::Conflict(format!(
+        "import `{}` has loaded a newer export of the same cluster; choose another name to add only the missing \
+         images, or add --overwrite --replace to move tags back",
+        old.row.name
+    )))
 }
 
 /// True if the request has no connection, or only repeats the address.
