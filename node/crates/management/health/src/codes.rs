@@ -335,7 +335,7 @@ and messages may change. A new release may add codes.
 
 | Source | Field | Contents |
 | --- | --- | --- |
-| `GET /readyz` | `problems` | All problems except warnings, `backup_failing`, `certificate_invalid` and `secret_lost` |
+| `GET /readyz` | `problems` | All problems except warnings, `backup_failing`, `certificate_invalid`, `secret_lost` and `split_brain` |
 | Admin API, `NodeStatus` | `problems`, `warnings` | The problems and warnings that one node reports |
 | Admin API, `ClusterStatus` | `write_problem` | Why the cluster refuses writes |
 
