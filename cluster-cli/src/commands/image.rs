@@ -1,6 +1,7 @@
 //! `image list` and `image show` describe images. `image status` shows how much of one each region stores.
 
 mod contents;
+mod derived;
 mod render;
 
 use clap::Subcommand;
@@ -35,14 +36,18 @@ impl Image {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
-    /// List all manifests of a repository, with or without tags, newest first
+    /// List all manifests of a repository, newest first, or the images that were built on an image
     #[command(after_help = "\
 Examples:
-  cluster-cli image list team/api --limit 20")]
+  cluster-cli image list team/api --limit 20
+  cluster-cli image list --based-on hub/library/base:3")]
     List {
         /// Repository name
-        #[arg(value_name = "REPOSITORY", value_parser = repository)]
-        repository: RepositoryName,
+        #[arg(value_name = "REPOSITORY", value_parser = repository, required_unless_present = "based_on")]
+        repository: Option<RepositoryName>,
+        /// List the images of all repositories whose layers begin with those of this image, and where they run
+        #[arg(long, value_name = "IMAGE", value_parser = image, conflicts_with = "repository")]
+        based_on: Option<Image>,
         #[command(flatten)]
         list: ListOptions,
     },
@@ -84,8 +89,12 @@ pub(crate) fn image(text: &str) -> Result<Image, String> {
 pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
     match command {
         ImageCommand::Delete(options) => delete::image(options).await,
-        ImageCommand::List { repository, list } => {
-            let request = |after, limit| ListImagesRequest { repository: repository.to_string(), after, limit };
+        ImageCommand::List { based_on: Some(base), list, .. } => {
+            derived::list(base.repository.as_str(), &base.reference, list).await
+        }
+        ImageCommand::List { repository, list, .. } => {
+            let repository = repository.map(|name| name.to_string()).unwrap_or_default();
+            let request = |after, limit| ListImagesRequest { repository: repository.clone(), after, limit };
             list.print(request, Client::list_images, render::list).await
         }
         ImageCommand::Show { image, common } => show(image, common).await,

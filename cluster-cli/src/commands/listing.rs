@@ -60,7 +60,7 @@ macro_rules! impl_paged {
 
 impl_paged!(ListNamespacesResponse; ListRepositoriesResponse; ListTagsResponse; ListImagesResponse);
 impl_paged!(ShowScanResponse with partial, warnings; FindImagesResponse with partial, warnings);
-impl_paged!(ListScanExceptionsResponse);
+impl_paged!(ListScanExceptionsResponse; ListDerivedImagesResponse with partial, warnings);
 impl_paged!(ListSignersResponse; ListGatesResponse; ListGateOverridesResponse; ListForeignSettingsResponse);
 impl_paged!(ListBlocksResponse; ListReportersResponse; ListDeploymentsResponse);
 impl_paged!(SearchResponse; ShowUsageResponse; ListUnusedResponse with warning; ListSitesResponse);

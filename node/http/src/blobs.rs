@@ -19,7 +19,7 @@ use state::view::Extent;
 use super::byteranges::{MultipartLayout, content_range, merge_ranges};
 use super::error::{ApiError, HttpResult};
 use super::rate_limit::{Charge, ClientLimiter};
-use super::{RequestContext, access, caching, header_names, headers, ollama, parse_digest};
+use super::{RequestContext, access, blocks, caching, header_names, headers, ollama, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -79,6 +79,8 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
         Ok(blob) => blob,
         Err(miss) => return Box::pin(cold::get(request, name, digest, miss)).await,
     };
+    // Security control: block-blob
+    blocks::check_blob(request, name, digest).await?;
     let response = blob_headers(request, digest, blob.as_of);
     headers::if_match(&request.headers, &digest)?;
     let is_conditional = request.headers.contains_key(header::IF_NONE_MATCH);

@@ -12,7 +12,7 @@ use registry::{QuotaExceeded, ReadFault, WriteFault, blob, listing, manifest, up
 use replication::handle::FetchError;
 use serde_json::{Value, json};
 use state::access::{AccessControl, covers};
-use state::outcome::{GateCause, GateDenial};
+use state::outcome::{BlockDenial, GateCause, GateDenial};
 use state::rows::PushRefusalCause;
 
 use super::header_names::{self, OUTCOME, REVISION};
@@ -135,8 +135,20 @@ impl ApiError {
         ApiError::new(StatusCode::FORBIDDEN, Code::Denied, message)
     }
 
+    /// 403, with the cause `blocked`, by which caches and mirrors recognize it.
+    pub(super) fn blocked(denial: &BlockDenial) -> Self {
+        let mut detail = json!({ "digest": denial.digest.to_string(), "causes": [{ "cause": "blocked" }] });
+        if let Some(layer) = denial.layer {
+            detail["layer"] = layer.to_string().into();
+        }
+        ApiError::denied(denial).with_detail(detail)
+    }
+
     /// 403, with the code of each cause as detail.
     pub(super) fn gated(denial: &GateDenial) -> Self {
+        if let Some(block) = denial.as_block() {
+            return ApiError::blocked(&block);
+        }
         let causes = denial.reasons.iter().map(|(prefix, cause)| json!({ "gate": prefix, "cause": cause.code() }));
         let detail = json!({ "digest": denial.digest.to_string(), "causes": Vec::from_iter(causes) });
         // The command that waits for a scan stays, because no operator could help with that.
@@ -508,6 +520,7 @@ impl From<PutError> for ApiError {
             PutError::Immutable { .. } => ApiError { cause: Some(Cause::Immutable), ..ApiError::denied(&error) },
             PutError::TooManyTags { .. } => ApiError::denied(&error),
             PutError::Gated(denial) => ApiError::gated(&denial),
+            PutError::Blocked(denial) => ApiError::blocked(&denial),
             PutError::NotDurable(_) => ApiError::unavailable(&error).retry_after(RETRY_AFTER_REPLICATION_S),
             PutError::Replicating(_) => ApiError::too_many(Overload::Replication, &error),
             PutError::Write(fault) => fault.into(),

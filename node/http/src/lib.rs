@@ -14,6 +14,7 @@
 //! blobs, manifests, uploads                         pushes and pulls
 //! base, listings, referrers                         the version check; lists
 //! account, token, feed                              logins; the event feed
+//! blocks                                            refuses what a block covers
 //! site_uses                                         the uses that edge sites report
 //! admission, refusals, site_feed                    waits for a permit; records refusals; polls of edge sites
 //! limits, names                                     the limits of a listener; names of mirrored repositories
@@ -36,6 +37,7 @@ mod account;
 mod admission;
 mod base;
 mod blobs;
+mod blocks;
 mod body;
 mod byteranges;
 mod caching;

@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::body::{CollectError, RequestBody};
 use super::error::{ApiError, Code, HttpResult, Overload};
 use super::pools::RequestPermit;
-use super::{RequestContext, access, header_names, headers, upstream_warning};
+use super::{RequestContext, access, blocks, header_names, headers, upstream_warning};
 
 /// Maximum number of `tag` parameters, including duplicates.
 const TAG_VALUES_MAX: usize = 1000;
@@ -62,8 +62,8 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
         .manifest(ManifestRequest { repository: &name, reference, options, is_head, may_be_pushing })
         .await?;
     // Security control: block-pull
-    if let Some(denial) = request.registry().manifests().check_block(&name, &served.value)? {
-        return Err(ApiError::gated(&denial));
+    if !matches!(served.value.clearance, Clearance::Ungated | Clearance::Passed) {
+        Box::pin(blocks::check_manifest(request, &name, reference, &served.value)).await?;
     }
     if may_be_pushing && should_hide(request, &name, &served.value).await? {
         let revision = served.value.as_of.revision;
@@ -128,7 +128,7 @@ fn respond(
     }
     let response =
         response.header(header::CONTENT_TYPE, manifest.media_type).header(header::CONTENT_LENGTH, manifest.size);
-    headers::finish(response, Body::from(manifest.body))
+    headers::finish(response, if request.is_head() { Body::empty() } else { Body::from(manifest.body) })
 }
 
 async fn put(request: &RequestContext, name: RepositoryName, reference: Reference, body: RequestBody) -> HttpResult {

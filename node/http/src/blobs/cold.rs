@@ -11,7 +11,7 @@ use registry::{AsOf, Consistency};
 use super::{blob_headers, requested_ranges, unsatisfiable};
 use crate::byteranges::{MultipartLayout, content_range, merge_ranges};
 use crate::error::{ApiError, Code, HttpResult, Overload};
-use crate::{RequestContext, headers};
+use crate::{RequestContext, blocks, headers};
 
 /// Answers with `miss`, the error of the local lookup, unless a source has the blob.
 pub(super) async fn get(
@@ -28,6 +28,8 @@ pub(super) async fn get(
         _ => AsOf { revision: request.registry().revisions().applied, stale: true },
     };
     let Some(source) = request.cache().sources().resolve(name)? else { return Err(miss.into()) };
+    // Security control: block-cached-blob
+    blocks::check_blob(request, name, digest).await?;
     let failed = |error: Error| if error == Error::NotFound { ApiError::from(miss.clone()) } else { error.into() };
     let blobs = request.cache().blobs();
     let is_not_modified = headers::if_none_match(&request.headers, &headers::etag(&digest));

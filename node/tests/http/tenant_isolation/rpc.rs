@@ -16,6 +16,7 @@ use crate::fixture::Fixture;
 const QUERIES: &[(&str, &str)] = &[
     ("yyyyyy", "ListRepositories Search ShowUsage ListUnused ListTrash Events FindImages ListScanExceptions ListGates"),
     ("hhyyyy", "ShowRepository ListTags ListImages ShowImage ImageStatus TagHistory ShowScan CheckGate"),
+    ("hhyyyy", "ListDerivedImages"),
     ("hhyyyy", "ExpandDigest"),
     ("hhhhhh", "ShowTrashOperation Init Join CheckJoin ProbeJoin Enrol Hello ApplyToJoin"),
     // A role is no permission to pull. The image has no SBOM.
@@ -58,7 +59,7 @@ fn message(method: &str) -> Vec<u8> {
         "ShowRepository" | "ListTags" | "ListImages" | "ShowTrashOperation" | "DeleteRepository" | "RestoreTrash"
         | "PurgeTrash" => encode::<admin::ShowRepositoryRequest>(json!({ "repository": repository })),
         "ShowImage" | "ImageStatus" | "TagHistory" | "ShowScan" | "ReadScanSbom" | "CheckGate" | "SetDescription"
-        | "RollbackTag" | "PreviewRollback" | "DeleteImage" | "DeleteTags" => {
+        | "RollbackTag" | "PreviewRollback" | "DeleteImage" | "DeleteTags" | "ListDerivedImages" => {
             encode::<admin::ShowImageRequest>(json!({ "repository": repository, "reference": "v1" }))
         }
         "RetagImage" => {

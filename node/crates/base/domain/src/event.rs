@@ -84,6 +84,10 @@ named! {
         VulnerabilityFound = 18 "vulnerability-found",
         /// A pull gate will refuse an image that it serves, when the grace period ends.
         PullRefusalScheduled = 19 "pull-refusal-scheduled",
+        /// An image or a layer was blocked.
+        ImageBlocked = 20 "image-blocked",
+        /// A block was removed.
+        ImageUnblocked = 21 "image-unblocked",
     }
 }
 
@@ -133,7 +137,9 @@ impl Kinds {
         1 << Kind::RepositoryImported as u32
             | 1 << Kind::UpstreamTagGone as u32
             | 1 << Kind::VulnerabilityFound as u32
-            | 1 << Kind::PullRefusalScheduled as u32,
+            | 1 << Kind::PullRefusalScheduled as u32
+            | 1 << Kind::ImageBlocked as u32
+            | 1 << Kind::ImageUnblocked as u32,
     );
 
     pub fn from_slice(kinds: &[Kind]) -> Kinds {

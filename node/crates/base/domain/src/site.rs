@@ -1,5 +1,6 @@
 //! The names and states of edge sites: other registries that follow this one's event feed.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -110,6 +111,8 @@ pub struct UseReport {
     pub complete: bool,
     /// The [`fingerprint`] of the blocks that the site has from this registry.
     pub blocks: String,
+    /// The [`UseReply::version`] that the site has applied. `None` if it cannot store all that a block has.
+    pub applied: Option<String>,
 }
 
 impl UseReport {
@@ -125,18 +128,43 @@ pub struct UseReply {
     pub unreported_ms: Option<u64>,
     /// All blocks, unless the site has them.
     pub blocks: Option<Vec<SiteBlock>>,
+    /// With `blocks`, when each digest's block was last removed, in the order of [`SiteBlock::since_ms`].
+    pub lifted: BTreeMap<String, u64>,
+    /// Identifies `blocks` and `lifted`.
+    pub version: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteBlock {
     pub digest: String,
     pub reason: String,
+    /// At most 1,000, because a site that sends no [`UseReport::applied`] can store no more.
     pub parts: Vec<String>,
+    #[serde(default)]
+    pub more_parts: Vec<String>,
+    #[serde(default)]
+    pub layers: Vec<String>,
+    /// When the block was last changed. 0 if the registry keeps no record of removals.
+    #[serde(default)]
+    pub since_ms: u64,
 }
 
-/// Identifies a list that is sorted by digest.
+/// Identifies the digests, reasons and `parts` of a list that is sorted by digest.
 pub fn fingerprint(blocks: &[SiteBlock]) -> String {
-    Algorithm::Sha256.digest(&serde_json::to_vec(blocks).unwrap_or_default()).to_string()
+    #[derive(Serialize)]
+    struct Fields<'a> {
+        digest: &'a str,
+        reason: &'a str,
+        parts: &'a [String],
+    }
+    let fields =
+        blocks.iter().map(|block| Fields { digest: &block.digest, reason: &block.reason, parts: &block.parts });
+    Algorithm::Sha256.digest(&serde_json::to_vec(&Vec::from_iter(fields)).unwrap_or_default()).to_string()
+}
+
+/// See [`UseReply::version`].
+pub fn blocks_version(blocks: &[SiteBlock], lifted: &BTreeMap<String, u64>) -> String {
+    Algorithm::Sha256.digest(&serde_json::to_vec(&(blocks, lifted)).unwrap_or_default()).to_string()
 }
 
 #[cfg(test)]

@@ -220,7 +220,10 @@ impl Reconciler {
         };
         let is_permitted = |action: &Action| action.command().is_none_or(|command| proposer.is_permitted(&command));
         let action = match action {
-            None => plan_policy_work(view.placement_move()?, &view.quotas()?).filter(is_permitted),
+            None => {
+                let indexing = view.is_indexing_digests()?.then_some(Action::IndexDigests);
+                plan_policy_work(view.placement_move()?, &view.quotas()?).or(indexing).filter(is_permitted)
+            }
             action => action,
         };
         let description = action.as_ref().map(|action| action.describe(&view));

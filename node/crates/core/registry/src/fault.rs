@@ -203,6 +203,7 @@ impl WriteFault {
             | Refusal::Precondition { .. }
             | Refusal::Immutable { .. }
             | Refusal::Gated(_)
+            | Refusal::Blocked(_)
             | Refusal::Deployed { .. }
             | Refusal::Referenced
             | Refusal::LastReplicas { .. }

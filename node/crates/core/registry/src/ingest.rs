@@ -107,6 +107,10 @@ pub struct Ingester {
 }
 
 impl Ingester {
+    pub fn blocks(&self) -> crate::blocks::Blocks {
+        self.manifests.blocks()
+    }
+
     /// This node's store, which keeps partial downloads.
     pub fn store(&self) -> &blobs::Handle {
         &self.store

@@ -11,6 +11,7 @@
 //! history, retag                  tag history and rollback; retagging and promotion
 //! upload, manifest, referrers     upload sessions; manifests and tags; the referrers API
 //! blob, listing                   blob lookup and deletion; paginated tag and repository lists
+//! blocks                          applies blocks to blobs and to manifests that are not stored
 //! gate                            the trait through which pushes and pulls consult gates
 //! repair                          the images that only a new push can repair
 //! deletion                        deletions that wait for durability
@@ -26,6 +27,7 @@
 //! ```
 
 pub mod blob;
+pub mod blocks;
 mod bounded_map;
 mod condition;
 mod deletion;

@@ -34,6 +34,8 @@ struct LookupCache {
     manifests: Entries<(RepositoryName, Reference), ManifestHead>,
     has_pull_gate: Entries<RepositoryName, bool>,
     blobs: Entries<(RepositoryName, Digest, StoreId), ReusableBlob>,
+    has_blocks: Entries<(), bool>,
+    may_block_blob: Entries<(RepositoryName, Digest), bool>,
     passed: Mutex<HashSet<(RepositoryName, Digest)>>,
 }
 
@@ -42,6 +44,16 @@ pub(crate) fn has_pull_gate(view: &View, repository: &RepositoryName) -> Result<
     let entries = view.commit_cache::<LookupCache>().map(|cache| &cache.has_pull_gate);
     let read = || Ok(Some(view.gates_of(repository)?.iter().any(|(_, row)| row.gate.pulls)));
     Ok(get_or_read(entries, repository.clone(), read)? == Some(true))
+}
+
+/// See [`View::may_block_blob`].
+pub(crate) fn may_block_blob(view: &View, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
+    let cache = view.commit_cache::<LookupCache>();
+    if get_or_read(cache.map(|cache| &cache.has_blocks), (), || view.has_blocks().map(Some))? != Some(true) {
+        return Ok(false);
+    }
+    let read = || view.may_block_blob(repository, &digest).map(Some);
+    Ok(get_or_read(cache.map(|cache| &cache.may_block_blob), (repository.clone(), digest), read)? == Some(true))
 }
 
 pub(crate) fn has_passed(view: &View, repository: &RepositoryName, digest: Digest) -> bool {

@@ -11,7 +11,7 @@ use domain::{Algorithm, Digest, Reference, RepositoryName, Revision, Tag, manife
 use ring::digest as hash;
 use runtime::DurationHistogram;
 use state::command::{ManifestChild, Precondition, PutManifest};
-use state::outcome::{GateDenial, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
+use state::outcome::{BlockDenial, GateDenial, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use state::scope::ReadTarget;
 use state::{Command, View};
 
@@ -63,6 +63,9 @@ pub enum PutError {
     /// HTTP 403.
     #[error("{0}")]
     Gated(Box<GateDenial>),
+    /// HTTP 403.
+    #[error("{0}")]
+    Blocked(Box<BlockDenial>),
     /// The blobs did not get enough replicas in time. The manifest was not stored. HTTP 503.
     #[error("{0}; retry later")]
     NotDurable(MissingReplicas),
@@ -358,6 +361,7 @@ fn put_error(refusal: Refusal, repository: &RepositoryName, metadata: &MetadataC
         Refusal::Precondition { current } => PutError::Precondition { current },
         Refusal::Immutable { tag, prefix } => PutError::Immutable { tag, prefix },
         Refusal::Gated(denial) => PutError::Gated(denial),
+        Refusal::Blocked(denial) => PutError::Blocked(denial),
         Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::TagsPerManifest, allowed, .. }) => {
             PutError::TooManyTags { allowed }
         }

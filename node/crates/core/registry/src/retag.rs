@@ -120,11 +120,11 @@ impl Manifests {
         };
         let (Plan { blobs, stages, last, report }, denial) = blocking(work).await??;
         if let Some(denial) = Box::pin(self.gate_denial(request, origin, report.digest, denial)).await? {
-            if !origin.is_dry_run {
+            if !origin.is_dry_run && denial.as_block().is_none() {
                 self.gates.count_refused_promotion();
             }
             let tag = denial.tag.clone();
-            return Err(Error::Refused { refusal: Refusal::Gated(Box::new(denial)), tag });
+            return Err(Error::Refused { refusal: Refusal::from(denial), tag });
         }
         if origin.is_dry_run {
             return Ok(report);

@@ -22,6 +22,7 @@ mod dedup;
 pub(crate) mod deleted_blobs;
 pub(crate) mod deployments;
 mod descriptions;
+mod digest_index;
 mod dns;
 mod durability;
 mod events;

@@ -34,7 +34,7 @@ pub use self::consensus::ConsensusChange;
 pub use self::deployments::{DeploymentReport, ImageName};
 pub use self::dns::{DnsChange, DnsKey, ZoneSettings};
 pub use self::events::{Arrival, DeliveryReport, EventsChange, SiteReport, WebhookChange};
-pub use self::gate::{Evidence, GateChange, VerifiedSignature};
+pub use self::gate::{BlockDetails, Evidence, GateChange, VerifiedSignature};
 pub use self::identity::{IdentityChange, NO_EXPIRY, SsoLink};
 pub use self::members::MemberFlag;
 pub use self::proposal::{LegacyInput, Promotion, Proposal, ProposalSource};

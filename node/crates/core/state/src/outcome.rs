@@ -3,6 +3,7 @@
 //! Outcomes are stored in the state, so they must not contain prose: a reworded message would make two releases
 //! diverge. The messages in this file are only rendered for logs and API responses, and are never stored.
 
+mod block;
 mod gate;
 mod grouping;
 mod remote;
@@ -12,6 +13,7 @@ mod team;
 use domain::units::exact_duration;
 use domain::{Boot, Digest, MemberId, NodeId, RegionId, ReplicaId, Revision, StoreId};
 
+pub use self::block::BlockDenial;
 pub use self::gate::{GateCause, GateDenial, GateError};
 pub use self::grouping::GroupingRefusal;
 pub use self::remote::RemoteRefusal;
@@ -110,6 +112,8 @@ pub enum Refusal {
     /// A gate does not let a tag move.
     #[error("{0}")]
     Gated(Box<GateDenial>),
+    #[error("{0}")]
+    Blocked(Box<BlockDenial>),
     /// `reporters` are the first few that list the image, or have listed it in the last seven days.
     #[error("`{image}` is protected, because it is deployed at {}, or was in the last 7 days", reporters.join(", "))]
     Deployed { image: String, reporters: Vec<String> },

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod auth;
+mod block;
 mod certificate;
 mod consensus;
 mod deletion_rules;
@@ -40,6 +41,7 @@ use domain::{
 pub use access::{Actions, Grant, Permissions, Principal, TagFilter};
 pub use audit::{AuditChain, AuditEntry, AuditRetention};
 pub use auth::{AdmissionToken, CaRow, OidcBinding, Operator, TokenPurpose};
+pub use block::{ActiveBlock, Block, ImageParts};
 pub use certificate::Certificate;
 pub use consensus::{ConsensusSettings, LeaderPlacement, TimingSetting};
 pub use deletion_rules::{DeletionRules, PolicyLayer, TagGlobs};
@@ -51,8 +53,7 @@ pub use events::{
 };
 pub use expiry::{EffectiveExpiry, ExpiryRule};
 pub use gate::{
-    Assessment, Block, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer,
-    SignerTrust,
+    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer, SignerTrust,
 };
 pub use identity::{EndedSessions, PreviousSecret, RobotUses, SsoAttempt, SsoIssuer, SsoUser};
 pub use name_map::NameMap;

@@ -6,8 +6,10 @@
 mod activity;
 mod audit;
 mod auth;
+mod blocks;
 mod cluster;
 mod deployments;
+mod digest_index;
 mod dns;
 mod dry_run;
 mod events;
@@ -45,6 +47,7 @@ use domain::{Algorithm, Digest, MemberId, Reference, RepositoryName, Revision, S
 use kv::database::{Entry, Snapshot, prefix_end};
 
 pub use crate::apply::deployments::Reporters;
+pub use crate::table::blocks::BlockId;
 pub use events::ImagePresence;
 pub use eviction::CacheUsage;
 pub use gates::ScheduledRefusal;
@@ -322,7 +325,9 @@ impl View {
     /// True for a referrers list with an entry that is deleted or blocked. Other registries and tools refuse it.
     pub fn is_outdated_list(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
         for child in self.children(repository, digest)?.iter().filter(|child| child.manifest || child.missing) {
-            if self.manifest(repository, &child.digest)?.is_none() || self.block_of(&child.digest)?.is_some() {
+            if self.manifest(repository, &child.digest)?.is_none()
+                || self.block_of(repository, &child.digest)?.is_some()
+            {
                 return self.is_referrers_list(repository, digest);
             }
         }

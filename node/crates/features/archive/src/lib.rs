@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! chart              the README and values of a Helm chart
+//! empty_layer        recognizes a layer without files
 //! destination        writes and resumes an export
 //! tree               reads an untrusted directory or tar file
 //! docker             the archives of `docker save`
@@ -20,6 +21,7 @@ pub mod chart;
 pub mod compressed;
 pub mod destination;
 pub mod docker;
+pub mod empty_layer;
 pub mod index;
 pub mod inventory;
 pub mod layout;

@@ -164,7 +164,7 @@ impl Notice {
                     Kind::RepositoryImported => "import",
                     Kind::UpstreamTagGone => "upstream",
                     Kind::VulnerabilityFound => "advisory",
-                    Kind::PullRefusalScheduled => "reason",
+                    Kind::PullRefusalScheduled | Kind::ImageBlocked | Kind::ImageUnblocked => "reason",
                     _ => "region",
                 };
                 without_empty_fields(json!({

@@ -54,7 +54,7 @@ impl Gates {
         wait: Duration,
     ) -> Result<Explanation, ReadFault> {
         let image = Image::stored(view.clone(), repository, digest);
-        if view.gates_of(repository)?.is_empty() || view.block_of(&digest)?.is_some() {
+        if view.gates_of(repository)?.is_empty() || view.block_of(repository, &digest)?.is_some() {
             let pull = view.verdict(&image.query(GatePurpose::Promotion(None), Evidence::NONE))?;
             return Ok(Explanation { promotion: pull.clone(), pull, ..Explanation::default() });
         }

@@ -95,7 +95,7 @@ impl From<ingest::Error> for Failure {
                 | Refusal::Remote(TagConflict { .. } | TagDeleted { .. } | Deleted),
             )
             | Source { .. } => Failure::Transient(reason),
-            Refused(Refusal::Deployed { .. }) => Failure::Skipped(reason),
+            Refused(Refusal::Deployed { .. } | Refusal::Blocked(_)) => Failure::Skipped(reason),
             Refused(_) | Content { .. } => Failure::Permanent(reason),
         }
     }

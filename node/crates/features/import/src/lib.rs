@@ -8,7 +8,8 @@
 //! scheduler, status      which node runs a job; what operators see
 //! worker, cleanup        one claim: passes, a verification, and reports on them; removal of partial downloads
 //! pass, feed             one walk over the source, which copies, plans or verifies; polls of the source's events
-//! uses                   reports of the images that are used here; the blocks of the source
+//! uses                   reports of the images that are used here
+//! blocks                 a site's copies of the source's blocks
 //! services, backlog      the handles to the rest of the node; the events that are not applied yet
 //! job, tally             a decoded row and the work that is due; the counts and problems of a pass
 //! safeguards             what a worker's polls and passes share: the source's newest known event, and the budget
@@ -20,6 +21,7 @@
 
 mod backlog;
 mod bandwidth;
+mod blocks;
 mod cleanup;
 mod failure;
 mod feed;

@@ -1,17 +1,19 @@
 //! Tells a Longshore source which of its images are used here, so that its retention keeps them. A site also copies the
 //! source's blocks.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use consensus::Origin;
-use domain::site::{SiteBlock, UseReply, UseReport, fingerprint};
-use domain::{Digest, RepositoryName};
+use domain::RepositoryName;
+use domain::site::{UseReply, UseReport, fingerprint};
 use runtime::{Backoff, clock};
 use state::command::{Command, GateChange};
+use state::rows::Block;
 use state::view::{Error, View};
 use tokio::sync::watch;
 
+use crate::blocks::{self, SourceBlocks};
 use crate::job::Job;
 use crate::services::Services;
 
@@ -39,6 +41,8 @@ pub(crate) struct UseReporter {
     since_ms: Option<u64>,
     /// The images of the last report, with the time of their last use.
     reported: HashMap<String, u64>,
+    /// The version of the source's blocks that has been stored here.
+    blocks_version: String,
 }
 
 impl UseReporter {
@@ -56,7 +60,9 @@ impl UseReporter {
         let started_ms = clock::wall_ms();
         let since_ms = match self.since_ms {
             Some(since_ms) => since_ms,
-            None => started_ms.saturating_sub(send(services, job, Vec::new(), false).await?.unreported_ms.unwrap_or(0)),
+            None => {
+                started_ms.saturating_sub(self.send(services, job, Vec::new(), false).await?.unreported_ms.unwrap_or(0))
+            }
         };
         let is_counted = services.ingester.report_pulls().await;
         let is_counted = is_counted && services.reads.local_view()?.members_not_counting_pulls()?.is_empty();
@@ -65,43 +71,63 @@ impl UseReporter {
         let is_new = |(image, at_ms): &(&String, &u64)| self.reported.get(*image) != Some(at_ms);
         let mut images = Vec::from_iter(used.iter().filter(is_new).map(|(image, _)| image.clone()));
         while images.len() > UseReport::IMAGES_MAX {
-            send(services, job, images.split_off(images.len() - UseReport::IMAGES_MAX), false).await?;
+            self.send(services, job, images.split_off(images.len() - UseReport::IMAGES_MAX), false).await?;
         }
-        let mut reply = send(services, job, images, is_counted).await?;
-        *self = UseReporter { since_ms: Some(if is_counted { started_ms } else { since_ms }), reported: used };
+        let mut reply = self.send(services, job, images, is_counted).await?;
+        self.since_ms = Some(if is_counted { started_ms } else { since_ms });
+        self.reported = used;
         if reply.blocks.is_some() {
             // This confirms the new blocks.
-            reply = send(services, job, Vec::new(), is_counted).await?;
+            reply = self.send(services, job, Vec::new(), is_counted).await?;
         }
         Ok(Duration::from_millis(reply.interval_ms).max(RETRY_FIRST))
     }
-}
 
-/// Sends one report, and stores the blocks of its reply.
-async fn send(services: &Services, job: &Job, images: Vec<String>, complete: bool) -> Result<UseReply, BoxError> {
-    let name = job.row.name.clone();
-    let stored = services.scan(move |view| view.site_blocks(Some(&name))).await?;
-    let site = job.settings.options.follow.then(|| job.settings.site());
-    let report = UseReport { images, complete, blocks: fingerprint(&stored) };
-    let reply = services.current_client(job)?.report_use(site, report).await?;
-    let Some(blocks) = &reply.blocks else { return Ok(reply) };
-    let mut stored = BTreeMap::from_iter(stored.into_iter().map(|block| (block.digest.clone(), block)));
-    for block in blocks {
-        if stored.remove(&block.digest).as_ref() != Some(block) {
-            set_block(services, job, block, Some(block.reason.clone())).await?;
+    /// Sends one report, and stores the blocks of its reply.
+    async fn send(
+        &mut self,
+        services: &Services,
+        job: &Job,
+        images: Vec<String>,
+        complete: bool,
+    ) -> Result<UseReply, BoxError> {
+        let name = job.row.name.clone();
+        let stored = services.scan(move |view| view.site_blocks(Some(&name))).await?;
+        let has_details = services.reads.format_level() >= state::SAFE_DEFAULTS_LEVEL;
+        let site = job.settings.options.follow.then(|| job.settings.site());
+        let applied = has_details.then(|| self.blocks_version.clone());
+        let report = UseReport { images, complete, blocks: fingerprint(&stored), applied };
+        let reply = services.current_client(job)?.report_use(site, report).await?;
+        if let Some(blocks) = &reply.blocks {
+            copy_blocks(services, job, &SourceBlocks { blocks, lifted: &reply.lifted }, has_details).await?;
+            if has_details {
+                self.blocks_version.clone_from(&reply.version);
+            }
         }
+        Ok(reply)
     }
-    for block in stored.values() {
-        set_block(services, job, block, None).await?;
-    }
-    Ok(reply)
 }
 
-async fn set_block(services: &Services, job: &Job, block: &SiteBlock, reason: Option<String>) -> Result<(), BoxError> {
-    let parts = block.parts.iter().map(|part| Digest::parse(part)).collect::<Result<_, _>>()?;
-    let change =
-        GateChange::SetBlock { digest: Digest::parse(&block.digest)?, import: job.row.name.clone(), reason, parts };
-    Ok(services.writes.propose(Origin::system(), Command::Gate(change)).await.map(drop)?)
+async fn copy_blocks(
+    services: &Services,
+    job: &Job,
+    source: &SourceBlocks<'_>,
+    has_details: bool,
+) -> Result<(), BoxError> {
+    let stored = services.scan(View::blocks).await?.into_iter();
+    let copies = stored.filter(|((_, import), _)| *import == job.row.name).map(|((digest, _), block)| (digest, block));
+    for mut change in blocks::changes(&job.row.name, copies.collect(), source, has_details)? {
+        // The source may know only the digest of an image that is stored here.
+        if has_details && let GateChange::SetBlock { digest, reason: Some(_), parts, details, .. } = &mut change {
+            let digest = *digest;
+            let stored = services.scan(move |view| view.all_parts(&digest)).await?.unwrap_or_default();
+            parts.extend(&stored.manifests - &parts.iter().copied().collect());
+            parts.truncate(Block::DIGESTS_MAX);
+            details.blobs.extend(stored.blobs);
+        }
+        services.writes.propose(Origin::system(), Command::Gate(change)).await?;
+    }
+    Ok(())
 }
 
 /// The job's images that were used since a Unix time, by their names at the source.

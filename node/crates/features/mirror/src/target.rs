@@ -310,7 +310,7 @@ impl Repository<'_> {
         for entry in image::listed_referrers(&list.body) {
             let (row, block) = {
                 let view = self.target.context.reads.local_view()?;
-                (view.manifest(self.local, &entry.digest)?, view.block_of(&entry.digest)?)
+                (view.manifest(self.local, &entry.digest)?, view.block_of(self.local, &entry.digest)?)
             };
             let subject = row.filter(|_| block.is_none()).and_then(|row| row.subject.or(image::referrers_subject(tag)));
             if let Some(subject) = subject {

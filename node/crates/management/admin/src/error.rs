@@ -136,6 +136,11 @@ impl Error {
         Error::not_found(format!("there is no image `{reference}` in repository `{name}`"), remedy)
     }
 
+    /// For a read of content that a block covers.
+    pub(crate) fn blocked(denial: &state::outcome::BlockDenial) -> Error {
+        Error::new(ErrorKind::PermissionDenied, denial, "")
+    }
+
     pub(crate) fn no_change() -> Error {
         Error::invalid("the request contains no change", VERSION_HINT)
     }
@@ -194,7 +199,9 @@ impl From<Refusal> for Error {
                 return Error::new(ErrorKind::PreconditionFailed, message, "read it again, then repeat the change");
             }
             Refusal::Remote(reason) => (remote_refusal_kind(reason), "".into()),
-            Refusal::Gated(_) | Refusal::Deployed { .. } => (ErrorKind::FailedPrecondition, "".into()),
+            Refusal::Gated(_) | Refusal::Blocked(_) | Refusal::Deployed { .. } => {
+                (ErrorKind::FailedPrecondition, "".into())
+            }
             Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission".into()),
             _ => (ErrorKind::Aborted, "".into()),
         };
@@ -390,6 +397,7 @@ fn explain_rollback(message: String, cause: PutError) -> Error {
             Error::precondition(message, hint).or_without_cli(cause.without_cli())
         }
         PutError::Gated(denial) => Refusal::Gated(denial).into(),
+        PutError::Blocked(denial) => Refusal::Blocked(denial).into(),
         PutError::Write(fault @ WriteFault::Quota(_)) => fault.into(),
         PutError::TooManyTags { .. } => Error::precondition(message, "delete some tags of that manifest, then retry"),
         PutError::Missing { .. } => {

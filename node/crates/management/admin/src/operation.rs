@@ -76,7 +76,7 @@ operations! {
     View: ListSigners, ListGates, ListGateOverrides, CheckGate;
     Operate: SetSigner, SetGate, SetGateOverride;
     // Blocks and deployed images.
-    View: ListBlocks, ListReporters, ListDeployments;
+    View: ListBlocks, ListDerivedImages, ListReporters, ListDeployments;
     Operate: SetBlock, ReportDeployments, RemoveReporter;
     // Operators and tokens.
     View: ShowTrust;

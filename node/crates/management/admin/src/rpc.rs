@@ -26,7 +26,7 @@ use crate::registries::{remotes, sites};
 use crate::resources::namespaces::{NamespaceName, overview};
 use crate::resources::{self, inventory};
 use crate::runner::{Access, Consent, Intent};
-use crate::supply_chain::{blocks, gates, scan, signers};
+use crate::supply_chain::{blocks, derived, gates, scan, signers};
 use crate::{Context, Error, ErrorKind, Operation, types};
 
 /// What `cluster-cli` expects of a change.
@@ -83,6 +83,7 @@ queries! {
     ShowRepository(ShowRepositoryRequest) for Anyone => inventory::repository(&current(context).await?, request).await;
     ListTags(ListTagsRequest) for Anyone => inventory::tags(&current(context).await?, request).await;
     ListImages(ListImagesRequest) for Anyone => inventory::images(&current(context).await?, request).await;
+    ListDerivedImages(ListDerivedImagesRequest) for Anyone => derived::list(&current(context).await?, request).await;
     ShowImage(ShowImageRequest) for Anyone => scoped::image(&current(context).await?, request).await;
     Search(SearchRequest) for Anyone => inventory::search(&current(context).await?, request).await;
     ExpandDigest(ExpandDigestRequest) for Anyone => short_digest::serve(&context, request).await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use domain::{Digest, MemberId, NodeId, RepositoryName, StoreId};
+use state::command::GateChange;
 use state::rows::MemberState;
 use state::{Command, View};
 
@@ -34,6 +35,8 @@ pub(crate) enum Action {
     ApplyPlacement(Option<(RepositoryName, Digest)>),
     /// Count the next page of usage under a prefix that has a new quota.
     CountUsage(String),
+    /// Index the next page of the content from before an upgrade.
+    IndexDigests,
 }
 
 impl Action {
@@ -49,6 +52,7 @@ impl Action {
             Action::Recover(node, incarnation) => Some(Command::Recover { node, incarnation }),
             Action::ApplyPlacement(ref from) => Some(Command::AdvancePlacementMove { from: from.clone() }),
             Action::CountUsage(ref prefix) => Some(Command::CountUsage { prefix: prefix.clone() }),
+            Action::IndexDigests => Some(Command::Gate(GateChange::AdvanceDigestIndex)),
         }
     }
 
@@ -56,7 +60,11 @@ impl Action {
     pub(crate) fn is_paged(&self) -> bool {
         matches!(
             self,
-            Action::ForgetStore(_) | Action::FinishRemoval(_) | Action::ApplyPlacement(_) | Action::CountUsage(_)
+            Action::ForgetStore(_)
+                | Action::FinishRemoval(_)
+                | Action::ApplyPlacement(_)
+                | Action::CountUsage(_)
+                | Action::IndexDigests
         )
     }
 
@@ -87,6 +95,7 @@ impl Action {
             Action::Recover(node, _) => of_nodes("recovering from this node; removing all others", &[*node].into()),
             Action::ApplyPlacement(_) => plain("moving blobs to match their new placement"),
             Action::CountUsage(_) => plain("counting usage for a new quota"),
+            Action::IndexDigests => plain("indexing the layers of existing images"),
             Action::RaiseFormat(level) => {
                 Description { format_level: Some(*level), ..plain("raising the format level") }
             }

@@ -67,6 +67,7 @@ pub(super) async fn perform(raft_node: &RaftNode, action: Action) -> Result<(), 
         | Action::RaiseFormat(_)
         | Action::ApplyPlacement(_)
         | Action::CountUsage(_)
+        | Action::IndexDigests
         | Action::Recover(..) => Ok(()),
     }
 }

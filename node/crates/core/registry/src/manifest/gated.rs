@@ -4,11 +4,13 @@ use boxed::boxed;
 use domain::{Reference, RepositoryName, Revision, Tag};
 use runtime::clock::{self, Instant};
 use state::command::{Evidence, PutManifest};
-use state::outcome::{GateDenial, Refusal};
+use state::outcome::{BlockDenial, GateDenial, Refusal};
+use state::rows::ImageParts;
 
 use super::get::StoredManifest;
 use super::propose::{Attempt, replication_wait};
 use super::{Manifests, PutError, build_command, parse_and_hash};
+use crate::blocks::Blocks;
 use crate::fault::{ReadFault, WriteFault};
 use crate::gate::{Clearance, DecisionResult, Ruling, WaitLimits};
 
@@ -27,7 +29,7 @@ impl Manifests {
             Evidence::default()
         };
         let mut result = self.propose_when_durable(&mut attempt, started).await?;
-        if matches!(&result, Err(Refusal::Gated(denial)) if !denial.is_blocked()) {
+        if matches!(result, Err(Refusal::Gated(_))) {
             is_gated = true;
             result = Box::pin(self.retry_gated(&mut attempt, started)).await?;
         }
@@ -36,6 +38,11 @@ impl Manifests {
                 self.gates.count_promotion(&attempt.command).await;
             }
             Err(Refusal::Gated(_)) => self.gates.count_refused_promotion(),
+            // The parts of a blocked manifest were pushed before it.
+            Err(Refusal::Blocked(_)) if !attempt.origin.is_dry_run => {
+                let put = &attempt.command;
+                Box::pin(self.blocks().extend(&put.repository, put.digest, parts_of(put))).await?;
+            }
             _ => {}
         }
         Ok(result)
@@ -77,23 +84,34 @@ impl Manifests {
                     let detail = "a gate has not finished examining the image's signatures or findings";
                     return Err(WriteFault::Unavailable(self.metadata.unavailable(detail)).into());
                 }
-                Ruling::Undecided(denial) | Ruling::Refuse(denial) => return Ok(Err(Refusal::Gated(Box::new(denial)))),
+                Ruling::Undecided(denial) | Ruling::Refuse(denial) => return Ok(Err(Refusal::from(denial))),
             }
         }
         refusal.map(Err).ok_or(PutError::Write(WriteFault::Busy))
     }
 
+    pub fn blocks(&self) -> Blocks {
+        Blocks::new(self.metadata.clone())
+    }
+
     /// Returns the reason if the manifest is blocked, which refuses every GET and HEAD.
-    pub fn check_block(
+    #[boxed]
+    pub async fn check_block(
         &self,
         name: &RepositoryName,
         manifest: &StoredManifest,
-    ) -> Result<Option<GateDenial>, ReadFault> {
-        if matches!(manifest.clearance, Clearance::Ungated | Clearance::Passed) {
-            return Ok(None);
+    ) -> Result<Option<BlockDenial>, ReadFault> {
+        match manifest.clearance {
+            Clearance::Ungated | Clearance::Passed => Ok(None),
+            Clearance::Unchecked => {
+                let block = self.metadata.reads.local_view()?.block_of(name, &manifest.digest)?;
+                Ok(block.map(|block| BlockDenial::new(name, manifest.digest, block)))
+            }
+            Clearance::Unstored => {
+                let put = as_put(name, manifest, Vec::new()).await?;
+                self.blocks().check_unstored(name, manifest.digest, parts_of(&put)).await
+            }
         }
-        let block = self.metadata.reads.local_view()?.block_of(&manifest.digest)?;
-        Ok(block.map(|block| GateDenial::blocked(name, manifest.digest, block.reason)))
     }
 
     /// Returns the reason if the pull gate refuses a client's GET. `may_bypass` skips the gate.
@@ -148,6 +166,10 @@ impl Manifests {
         let put = as_put(repository, manifest, vec![tag.clone()]).await?;
         self.gates.push_denial(&put).await
     }
+}
+
+fn parts_of(put: &PutManifest) -> ImageParts {
+    ImageParts::of(put.children.iter().map(|child| (child.digest, child.may_be_manifest)))
 }
 
 /// The put that would store a manifest. The cache has already validated its body.

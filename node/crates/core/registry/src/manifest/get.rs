@@ -32,7 +32,7 @@ pub struct StoredManifest {
     pub media_type: String,
     /// The body's length in bytes.
     pub size: u64,
-    /// Empty for a HEAD request.
+    /// Empty for a HEAD request of a stored manifest.
     pub body: Bytes,
     pub as_of: AsOf,
     pub clearance: Clearance,
@@ -149,7 +149,7 @@ fn read_head(
         },
     };
     let Some(row) = view.manifest(repository, &digest)? else { return Ok(None) };
-    let is_gated = lookup_cache::has_pull_gate(view, repository)? || view.block_of(&digest)?.is_some();
+    let is_gated = lookup_cache::has_pull_gate(view, repository)? || view.block_of(repository, &digest)?.is_some();
     Ok(Some(ManifestHead { digest, media_type: row.media_type, size: row.size, is_gated }))
 }
 

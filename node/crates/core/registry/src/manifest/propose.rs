@@ -133,7 +133,7 @@ impl Manifests {
             let unavailable = self.metadata.unavailable("");
             let refusal = fault::extract_refusal(error, &unavailable)?;
             let may_pass = match &refusal {
-                Refusal::Gated(denial) => !denial.is_blocked() && self.gates.may_pass(denial, repository).await?,
+                Refusal::Gated(denial) => self.gates.may_pass(denial, repository).await?,
                 other => matches!(other, Refusal::NotYetDurable { .. }),
             };
             if !may_pass {

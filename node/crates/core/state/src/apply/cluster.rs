@@ -5,7 +5,9 @@ use domain::{Durability, JoinAttemptId, MemberId, NodeId, RegionId, Revision};
 
 use super::{ApplyContext, ApplyResult};
 use crate::command::NewNode;
-use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, VERDICTS_LEVEL};
+use crate::level::{
+    AUDIT_LEVEL, EVENTS_LEVEL, QUOTA_LEVEL, SAFE_DEFAULTS_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, VERDICTS_LEVEL,
+};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{MemberState, Meta, Policy};
 use crate::table::cluster::{Grouping, MemberRow, NodeRow, TimeMark};
@@ -116,6 +118,9 @@ impl ApplyContext<'_> {
         self.write_meta()?;
         if before < SAFETY_LEVEL {
             self.state.caches()?.iter().try_for_each(|(prefix, _)| self.recount_quotas_above(prefix))?;
+        }
+        if before < SAFE_DEFAULTS_LEVEL && level >= SAFE_DEFAULTS_LEVEL {
+            self.start_digest_index()?;
         }
         let has_scans = self.state.contains_key(&space::root(Space::ScanCounts))?;
         if before < VERDICTS_LEVEL && level >= VERDICTS_LEVEL && has_scans {

@@ -16,6 +16,7 @@ use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::InvalidCommand;
 use crate::rows::{DeletionRules, EffectiveExpiry, ExpiryRule, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
+use crate::table::blocks::is_evidence;
 use crate::table::expiry::{
     ExpiryRow, UseWindow, UseWindowsRow, expiry_key, recorded_since_ms, use_windows, use_windows_key,
 };
@@ -231,6 +232,7 @@ impl ApplyContext<'_> {
         let Some(row) = self.state.manifest(repository, digest)? else { return Ok(true) };
         if is_referenced(self.state, repository, digest, &row)?
             || is_held(self.state, repository, digest)?
+            || is_evidence(self.state, repository, digest)?
             || !self.deployments(repository)?.of_manifest(digest)?.is_empty()
         {
             return Ok(true);

@@ -3,7 +3,7 @@
 //! `apply` can neither verify a signature nor read a findings document. Nodes do that, and propose the results as
 //! facts. Each fact names what it was derived from, so that it stops counting as soon as any of that changes.
 
-mod blocks;
+pub(crate) mod blocks;
 mod facts;
 pub(crate) mod images;
 mod notices;
@@ -53,9 +53,11 @@ impl ApplyContext<'_> {
                 active_override(self.state, repository, digest)?.ok_or(GateError::UnknownOverride)?;
                 self.delete_override(repository, digest)?;
             }
-            GateChange::SetBlock { digest, import, reason, parts } => {
-                self.set_block(digest, import, reason.as_deref(), parts)?;
+            GateChange::SetBlock { digest, import, reason, parts, details } => {
+                self.set_block((digest, import), reason.as_deref(), parts, details)?;
             }
+            GateChange::ExtendBlocks { manifest, parts, blobs } => self.extend_blocks(manifest, parts, blobs)?,
+            GateChange::AdvanceDigestIndex => self.advance_digest_index()?,
             GateChange::RecordFacts { repository, evidence, checked, deferred, seen } => {
                 self.record_facts(repository, evidence, checked, deferred, *seen)?;
             }

@@ -11,9 +11,10 @@ use super::validate_put::{ValidatedPut, validate_put};
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{AUDIT_LEVEL, SAFE_DEFAULTS_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{BlockDenial, Outcome, Refusal};
 use crate::rows::{EventData, Manifest};
 use crate::table::Error;
+use crate::table::blocks::block_of;
 use crate::table::content::{BodyRow, ChildKind, ReferrerRow};
 use crate::table::gates::image_key;
 use crate::table::read::ReadState;
@@ -150,6 +151,7 @@ impl ApplyContext<'_> {
         self.queue_gate_check(repository, &put.digest)?;
         if validated.existing.is_none() {
             self.change_repository(repository, |row| row.manifests += 1)?;
+            self.index_digest(repository, &put.digest)?;
             self.remove_entry(repository, &Item::manifest(&put.digest))?;
             self.forget_permanent_deletion(repository, &put.digest)?;
             self.scan_new_manifest(repository, &put.digest)?;
@@ -195,6 +197,7 @@ impl ApplyContext<'_> {
             };
             if stored != Some(merged) {
                 self.state.put(space::child(repository, digest, &put.digest), &merged)?;
+                self.index_digest(repository, digest)?;
             }
             if child.is_trashed {
                 self.add_blob_entry(repository, digest)?;
@@ -220,6 +223,7 @@ impl ApplyContext<'_> {
         manifest: &Digest,
     ) -> Result<(), Error> {
         self.state.delete(space::child(repository, child, manifest))?;
+        self.unindex_digest(repository, child)?;
         if kind.blob { self.remove_reference(repository, child) } else { Ok(()) }
     }
 
@@ -234,6 +238,13 @@ impl ApplyContext<'_> {
             immutability.check_ancestors(digest)?;
         }
         self.deployments(repository)?.check_all(&tags, [digest])?;
+        // An import prunes by rule. An edge site may, because its source has the evidence.
+        if matches!(self.ingest(), Some(Ingest::Import { is_edge_site: false, .. }))
+            && self.meta.format_level >= SAFE_DEFAULTS_LEVEL
+            && let Some(block) = block_of(self.state, repository, digest)?
+        {
+            return Err(Refusal::Blocked(Box::new(BlockDenial::new(repository, *digest, block))).into());
+        }
         let deletion = if self.is_bulk_import() {
             self.automatic_deletion(repository, digest)?
         } else {
@@ -264,6 +275,7 @@ impl ApplyContext<'_> {
         }
         self.state.delete(space::manifest(repository, digest))?;
         self.state.delete(space::body(repository, digest))?;
+        self.unindex_digest(repository, digest)?;
         self.state.delete(image_key(Space::GateQueue, repository, digest))?;
         self.state.delete(last_use_key(repository, digest))?;
         self.trash_scan(repository, digest)?;

@@ -22,6 +22,7 @@ use crate::level::{
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{DeletionRules, Manifest, Meta, Policy, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
+use crate::table::blocks::is_evidence;
 use crate::table::expiry::use_windows;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode, parse_key};
@@ -164,14 +165,14 @@ impl RetentionEvaluator {
         }
     }
 
-    /// True if the manifest was pulled within the policy's `pulled_ms`, or is held after a restore.
+    /// True if the manifest was pulled within the policy's `pulled_ms`, is held after a restore, or is blocked.
     pub(crate) fn is_in_use(
         &self,
         state: &impl ReadState,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<bool, Error> {
-        if is_held(state, repository, digest)? {
+        if is_held(state, repository, digest)? || is_evidence(state, repository, digest)? {
             return Ok(true);
         }
         if self.retention.pulled_ms.is_none() {

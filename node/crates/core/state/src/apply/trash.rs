@@ -227,7 +227,7 @@ impl ApplyContext<'_> {
         // Security control: gate-image-restore
         let denial = plan.skip_gated_tags(&graph, &self.proposal.source.evidence, self.proposal.wall_ms)?;
         if let Some(denial) = denial.filter(|_| plan.is_empty()) {
-            return Err(Refusal::Gated(Box::new(denial)).into());
+            return Err(Refusal::from(denial).into());
         }
         let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
         self.authorize_tags(repository, Actions::PUSH, plan.tags.keys())?;

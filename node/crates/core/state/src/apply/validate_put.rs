@@ -16,10 +16,10 @@ use super::immutability::Immutability;
 use super::{ApplyError, check_limit, quota, require};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
-use crate::outcome::{GateDenial, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
-use crate::rows::{Holder, Manifest, Policy, Requirement, TagRow, Usage};
+use crate::outcome::{BlockDenial, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
+use crate::rows::{Holder, ImageParts, Manifest, Policy, Requirement, TagRow, Usage};
+use crate::table::blocks::block_of_parts;
 use crate::table::content::ChildKind;
-use crate::table::gates::block_of;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
@@ -59,8 +59,8 @@ pub(super) fn validate_put(
 ) -> Result<ValidatedPut, ApplyError> {
     check_limits(put, rules)?;
     // Security control: block-push
-    if let Some(block) = block_of(state, &put.digest)? {
-        return Err(Refusal::Gated(Box::new(GateDenial::blocked(&put.repository, put.digest, block.reason))).into());
+    if let Some(block) = block_of_parts(state, &put.repository, &put.digest, || pushed_parts(state, put))? {
+        return Err(Refusal::Blocked(Box::new(BlockDenial::new(&put.repository, put.digest, block))).into());
     }
     let annotations = annotations(put)?;
     let has_safeguards = state.meta()?.is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
@@ -116,6 +116,17 @@ pub(super) fn validate_put(
         check_durability(&children, &requirement)?;
     }
     Ok(ValidatedPut { children, tags, existing, annotations })
+}
+
+/// An entry of an index counts as a blob if the repository has such a blob, as in a BuildKit cache.
+fn pushed_parts(state: &impl ReadState, put: &PutManifest) -> Result<ImageParts, Error> {
+    let mut parts = ImageParts::of(put.children.iter().map(|child| (child.digest, child.may_be_manifest)));
+    for child in &parts.manifests {
+        if state.blob_entry(&put.repository, child)?.is_some_and(|entry| entry.present) {
+            parts.blobs.insert(*child);
+        }
+    }
+    Ok(parts)
 }
 
 /// True if the manifest keeps every child of `older` except its config. Signing tools append signatures and

@@ -1,7 +1,8 @@
 //! Commands for signers, gates and overrides, and the evidence for a gate (format level 14 and later).
 
-use domain::{Digest, RepositoryName, Revision};
+use domain::{Digest, Reference, RepositoryName, Revision};
 
+use super::deployments::ImageName;
 use super::details::{Details, prefix_or_all};
 use crate::rows::{Assessment, Gate, SignatureFact, SignerTrust};
 
@@ -35,6 +36,27 @@ pub struct VerifiedSignature {
     pub fact: SignatureFact,
 }
 
+/// What a block has from format level 21 on. See [`crate::rows::Block`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BlockDetails {
+    pub layers: Vec<Digest>,
+    pub blobs: Vec<Digest>,
+    /// One covered image of each repository, for the events. The first also names the block.
+    pub images: Vec<ImageName>,
+    /// Only for a block that an import copies.
+    pub since_ms: u64,
+}
+
+impl BlockDetails {
+    pub(crate) fn image(&self) -> String {
+        match self.images.first() {
+            Some((repository, Reference::Tag(tag))) => format!("{repository}:{tag}"),
+            Some((repository, Reference::Digest(digest))) => format!("{repository}@{digest}"),
+            None => String::new(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GateChange {
     /// Adds or replaces a signer, or removes it even if gates name it. Setting the same value again changes nothing.
@@ -65,7 +87,16 @@ pub enum GateChange {
         import: String,
         reason: Option<String>,
         parts: Vec<Digest>,
+        details: Box<BlockDetails>,
     },
+    /// Adds the contents of a blocked manifest to its blocks, once a push or an upstream has shown them.
+    ExtendBlocks {
+        manifest: Digest,
+        parts: Vec<Digest>,
+        blobs: Vec<Digest>,
+    },
+    /// Adds one page of the content from before an upgrade to the index of digests.
+    AdvanceDigestIndex,
     /// Stores facts, and takes the `checked` images off the queue unless they were queued after revision `seen`.
     /// Queues the `deferred` images, which the proposer could not check.
     RecordFacts {
@@ -87,7 +118,10 @@ pub enum GateChange {
 impl GateChange {
     /// False for the commands that only nodes propose. The others are audited.
     pub(crate) fn is_operator_change(&self) -> bool {
-        !matches!(self, Self::RecordFacts { .. } | Self::FinishPass { .. })
+        !matches!(
+            self,
+            Self::RecordFacts { .. } | Self::FinishPass { .. } | Self::ExtendBlocks { .. } | Self::AdvanceDigestIndex
+        )
     }
 
     /// The action, target and details. Audit records store them, so they must not change.
@@ -105,11 +139,15 @@ impl GateChange {
             Self::RemoveOverride { repository, digest } => {
                 ("gate.override.remove", format!("{repository}@{digest}"), vec![])
             }
-            Self::SetBlock { digest, import, reason, .. } => {
-                let import = (!import.is_empty()).then(|| ("import", import.clone()));
-                let details = reason.iter().map(|reason| ("reason", reason.clone())).chain(import).collect();
-                (if reason.is_some() { "block.create" } else { "block.remove" }, digest.to_string(), details)
+            Self::SetBlock { digest, import, reason, details, .. } => {
+                let action = if reason.is_some() { "block.create" } else { "block.remove" };
+                let named = details.images.first().map(|(repository, _)| format!("{repository}@{digest}"));
+                (action, named.unwrap_or_else(|| digest.to_string()), block_details(import, reason.as_deref(), details))
             }
+            Self::ExtendBlocks { manifest, parts, .. } => {
+                ("block.extend", manifest.to_string(), vec![("parts", parts.len().to_string())])
+            }
+            Self::AdvanceDigestIndex => ("digest.index", String::new(), vec![]),
             Self::RecordFacts { repository, evidence, checked, .. } => {
                 let details = vec![("facts", evidence.len().to_string()), ("checked", checked.len().to_string())];
                 ("gate.facts", repository.to_string(), details)
@@ -117,6 +155,20 @@ impl GateChange {
             Self::FinishPass { prefix, seen, .. } => ("gate.pass", or_all(prefix), vec![("seen", seen.to_string())]),
         }
     }
+}
+
+fn block_details(import: &str, reason: Option<&str>, block: &BlockDetails) -> Details {
+    /// An image has one for each platform.
+    const LAYERS_MAX: usize = 16;
+    let layers = Vec::from_iter(block.layers.iter().take(LAYERS_MAX).map(Digest::to_string));
+    let mut details = vec![
+        ("image", block.image()),
+        ("reason", reason.unwrap_or_default().to_owned()),
+        ("import", import.to_owned()),
+        ("layers", layers.join(" ")),
+    ];
+    details.retain(|(_, value)| !value.is_empty());
+    details
 }
 
 /// A key or a trusted root appears as the digest of its text.

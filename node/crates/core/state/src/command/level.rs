@@ -3,8 +3,8 @@
 use domain::event::Kind;
 
 use super::{
-    AuthChange, Command, DnsChange, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy,
-    TeamChange, TrashChange, WebhookChange,
+    AuthChange, BlockDetails, Command, DnsChange, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange,
+    SetPolicy, TeamChange, TrashChange, WebhookChange,
 };
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GATES_LEVEL, IDENTITY_LEVEL, IN_USE_LEVEL, LEASE_LEVEL,
@@ -115,6 +115,13 @@ impl Command {
     /// The level of the newest field or value that was added to the command later, if it uses one.
     fn level_of_options(&self) -> Option<u32> {
         Some(match self {
+            Command::Gate(GateChange::SetBlock { details, .. }) if **details != BlockDetails::default() => {
+                SAFE_DEFAULTS_LEVEL
+            }
+            Command::Gate(GateChange::ExtendBlocks { .. } | GateChange::AdvanceDigestIndex) => SAFE_DEFAULTS_LEVEL,
+            _ if self.selects_event(Kind::ImageBlocked) || self.selects_event(Kind::ImageUnblocked) => {
+                SAFE_DEFAULTS_LEVEL
+            }
             Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.report => IN_USE_LEVEL,
             Command::SetPolicy(change) if change.expire.is_some() || change.inherit.expire => SAFE_DEFAULTS_LEVEL,
             Command::Team(TeamChange::SetPolicy { policy, .. }) if !policy.expire.is_empty() => SAFE_DEFAULTS_LEVEL,

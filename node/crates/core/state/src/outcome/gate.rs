@@ -117,7 +117,7 @@ fn vulnerabilities(count: u32) -> String {
 }
 
 /// The algorithm and 12 hex digits.
-fn short(digest: &Digest) -> String {
+pub(super) fn short(digest: &Digest) -> String {
     digest.to_string().chars().take(19).collect()
 }
 
@@ -133,15 +133,6 @@ pub struct GateDenial {
 }
 
 impl GateDenial {
-    pub fn blocked(repository: &RepositoryName, digest: Digest, reason: String) -> GateDenial {
-        let reasons = vec![(String::new(), GateCause::Blocked { reason })];
-        GateDenial { repository: repository.clone(), digest, tag: None, reasons }
-    }
-
-    pub fn is_blocked(&self) -> bool {
-        matches!(self.reasons[..], [(_, GateCause::Blocked { .. })])
-    }
-
     /// The message for a reader without a role, if the usual one names `cluster-cli`.
     pub fn without_cli(&self) -> Option<String> {
         let remedy = match self.reasons.first()?.1 {
@@ -173,7 +164,7 @@ impl GateDenial {
             let joint = if previous.is_some() { ", and" } else { "" };
             if previous.replace(prefix) == Some(prefix) {
                 text += &format!(", and {cause}");
-            } else if self.is_blocked() {
+            } else if matches!(cause, GateCause::Blocked { .. }) {
                 text += &format!(", because {cause}");
             } else {
                 text += &format!("{joint} under the {}: {cause}", Gate::label(prefix));

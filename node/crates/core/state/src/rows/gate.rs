@@ -225,18 +225,3 @@ impl OpenFindings {
         groups.into_iter().map(summarize).collect()
     }
 }
-
-/// Refuses a manifest in every repository (format level 20 and later). The limits are part of that level.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
-    pub reason: String,
-    /// The platform images of an index, which are refused with it.
-    pub parts: Vec<Digest>,
-    pub changed: LastChange,
-}
-
-impl Block {
-    pub const COUNT_MAX: usize = 10_000;
-    pub const PARTS_MAX: usize = 1_000;
-    pub const REASON_BYTES_MAX: usize = GateOverride::REASON_BYTES_MAX;
-}

@@ -102,6 +102,7 @@ impl WriteScope {
     fn of_gate(change: &GateChange) -> Self {
         match change {
             GateChange::RecordFacts { evidence, .. } if evidence.is_empty() => Self::background(),
+            GateChange::AdvanceDigestIndex => Self::background(),
             GateChange::FinishPass { is_settled, .. } if *is_settled => Self::background(),
             GateChange::RecordFacts { repository, .. }
             | GateChange::SetOverride { repository, .. }
@@ -109,6 +110,7 @@ impl WriteScope {
             GateChange::SetSigner { .. }
             | GateChange::SetGate { .. }
             | GateChange::SetBlock { .. }
+            | GateChange::ExtendBlocks { .. }
             | GateChange::FinishPass { .. } => Self::everything(),
         }
     }

@@ -17,6 +17,7 @@ pub(crate) fn subject(record: &Record) -> Option<&str> {
         "manifest" | "tag" | "blob" | "image" | "repository" | "trash" | "retention" | "gate" => {
             target.split([':', '@']).next()?
         }
+        "block" => target.split_once('@')?.0,
         "scan" if !record.action.starts_with("scan.database") => target.split('@').next()?,
         "grant" | "policy" | "team" | "description" | "issuer" | "namespace" => target,
         // An operators' webhook can be named like a team's.

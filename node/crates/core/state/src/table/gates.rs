@@ -8,8 +8,7 @@ use super::read::ReadState;
 use super::space::{KeyBuilder, Space};
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
 use crate::rows::{
-    Assessment, Block, Gate, GateOverride, GateRow, LastChange, OpenFindings, Policy, PullNotice, SignatureFact,
-    SignerTrust,
+    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, Policy, PullNotice, SignatureFact, SignerTrust,
 };
 
 /// The latest assessment of an image. From format level 15, a [`PullNotice`] replaces `is_complete` and `graces`.
@@ -210,21 +209,4 @@ pub(crate) fn active_notice(
     let now_ms = cluster_time_ms(state)?;
     let notice: Option<PullNotice> = state.row(&image_key(Space::PullNotices, repository, image))?;
     Ok(notice.filter(|notice| notice.ends_ms.is_none_or(|ends_ms| now_ms < ends_ms)))
-}
-
-impl_row!(Block { reason, parts, changed });
-
-pub(crate) fn block_key(digest: &Digest, import: &str) -> Vec<u8> {
-    KeyBuilder::new(Space::Blocks).digest(digest).raw(import.as_bytes()).build()
-}
-
-pub(crate) fn blocked_prefix(digest: &Digest) -> Vec<u8> {
-    KeyBuilder::new(Space::BlockedDigests).digest(digest).build()
-}
-
-/// A block that refuses the manifest, as its own digest or as a part.
-pub(crate) fn block_of(state: &impl ReadState, digest: &Digest) -> Result<Option<Block>, Error> {
-    let prefix = blocked_prefix(digest);
-    let Some((key, _)) = state.entries_with_prefix(&prefix, None, 1)?.pop() else { return Ok(None) };
-    state.row(&key[prefix.len()..])
 }

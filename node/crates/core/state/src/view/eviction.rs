@@ -16,6 +16,7 @@ use crate::apply::retention::{expired_before, use_window_ms};
 use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{BlobEntry, DeletionRules, EvictionLimits, Manifest, RegionPulls};
+use crate::table::blocks::is_evidence;
 use crate::table::content::ChildKind;
 use crate::table::pulls::image_key;
 use crate::table::read::ReadState;
@@ -320,7 +321,9 @@ impl View {
                 let goes_first = !is_cache && self.is_from_upstream(repository, &row, &tags)?;
                 (if goes_first { (0, at_ms) } else { (at_ms, number) }, since_ms < expired_ms)
             };
-            let is_pinned = is_pinned(rules, &tags) || !deployments.of_manifest(&digest)?.is_empty();
+            let is_pinned = is_pinned(rules, &tags)
+                || is_evidence(&self.rows, repository, &digest)?
+                || !deployments.of_manifest(&digest)?.is_empty();
             content.nodes.push(Node { size: row.size, recency, is_expired, is_pinned, owners, blobs: Vec::new() });
             Ok(())
         })?;

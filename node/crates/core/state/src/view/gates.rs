@@ -1,8 +1,5 @@
 //! Reads signers, gates and overrides, and gives verdicts.
 
-use std::collections::BTreeSet;
-
-use domain::site::SiteBlock;
 use domain::{Digest, RepositoryName, Revision};
 use kv::database::Snapshot;
 
@@ -10,7 +7,7 @@ use super::{Error, View};
 use crate::apply::gates::images::Images;
 use crate::apply::gates::query::{GateQuery, MissingFacts, Verdict};
 use crate::apply::gates::verdict::Examiner;
-use crate::rows::{Block, Gate, GateOverride, GateRow, LastChange, PullNotice, SignatureFact, Signer};
+use crate::rows::{Gate, GateOverride, GateRow, LastChange, PullNotice, SignatureFact, Signer};
 use crate::table::gates::{self, gate_key, image_key};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
@@ -25,9 +22,6 @@ pub struct ScheduledRefusal {
     pub reason: String,
     pub remaining_ms: u64,
 }
-
-/// The digest, and the import that has copied the block. This cluster's own blocks have no import.
-type BlockId = (Digest, String);
 
 impl View {
     /// Sorted by name.
@@ -63,48 +57,6 @@ impl View {
         let rows = self.rows.all::<(RepositoryName, Digest), GateOverride>(Space::GateOverrides)?;
         let active = rows.into_iter().filter(|(_, row)| now_ms < row.expires_ms);
         Ok(active.map(|((repository, digest), row)| (repository, digest, row)).collect())
-    }
-
-    pub fn blocks(&self) -> Result<Vec<(BlockId, Block)>, Error> {
-        Ok(self.rows.all(Space::Blocks)?)
-    }
-
-    /// A block that refuses the manifest, as its own digest or as a part.
-    pub fn block_of(&self, digest: &Digest) -> Result<Option<Block>, Error> {
-        Ok(gates::block_of(&self.rows, digest)?)
-    }
-
-    /// The first block on a manifest or on one that it lists. Without that one, the image cannot be copied.
-    pub fn block_within(&self, repository: &RepositoryName, root: Digest) -> Result<Option<Block>, Error> {
-        let mut seen = BTreeSet::from([root]);
-        let mut pending = Vec::from_iter((self.blocks_revision()?.0 > 0).then_some(root));
-        while let Some(digest) = pending.pop() {
-            if let Some(block) = self.block_of(&digest)? {
-                return Ok(Some(block));
-            }
-            let children = self.children(repository, &digest)?.into_iter();
-            let manifests = children.filter(|child| child.manifest || child.missing).map(|child| child.digest);
-            pending.extend(manifests.filter(|child| seen.insert(*child)));
-        }
-        Ok(None)
-    }
-
-    /// The blocks as a site gets them: all, or those that one import has copied.
-    pub fn site_blocks(&self, only: Option<&str>) -> Result<Vec<SiteBlock>, Error> {
-        let mut blocks = self.blocks()?;
-        blocks.retain(|((_, import), _)| only.is_none_or(|only| only == import));
-        blocks.dedup_by_key(|((digest, _), _)| *digest);
-        let describe = |((digest, _), Block { reason, parts, .. }): (BlockId, Block)| SiteBlock {
-            digest: digest.to_string(),
-            reason,
-            parts: parts.iter().map(Digest::to_string).collect(),
-        };
-        Ok(blocks.into_iter().map(describe).collect())
-    }
-
-    /// The revision of the last change to the blocks.
-    pub fn blocks_revision(&self) -> Result<Revision, Error> {
-        Ok(self.rows.row(&space::root(Space::BlocksRevision))?.unwrap_or_default())
     }
 
     /// Up to `limit` images in a grace period, sorted by its end.

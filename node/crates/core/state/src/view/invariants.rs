@@ -66,6 +66,8 @@ pub(crate) fn check(snapshot: Snapshot, store_reopened: bool) {
     team::check(&rows);
     scan::check(&rows);
     super::gates::check_invariants(&snapshot);
+    super::blocks::check_invariants(&snapshot);
+    super::digest_index::check_invariants(&snapshot);
     let view = View::new(snapshot, Revision(0), Freshness::Local);
     assert_eq!(view.state_hash().unwrap(), view.recompute_hash().unwrap(), "stored and recomputed state hashes differ");
 }

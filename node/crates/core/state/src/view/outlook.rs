@@ -12,6 +12,7 @@ use crate::apply::retention::RetentionEvaluator;
 use crate::apply::tag_rank::{Age, Rank, last_push};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, RetentionRow, TagRow};
+use crate::table::blocks::is_evidence;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
@@ -93,7 +94,8 @@ impl<'a> Predictor<'a> {
         let image = attached_image(&view.rows, repository, tag, &row.digest)?;
         let image = image.map(|image| view.manifest(repository, &image)).transpose()?.flatten();
         let is_deployed = !Deployments::of(&view.rows, repository)?.of_tag(tag)?.is_empty();
-        if image.is_some() || is_deployed || self.rules.is_pinned(tag.as_str()) {
+        let is_blocked = is_evidence(&view.rows, repository, &row.digest)?;
+        if image.is_some() || is_deployed || is_blocked || self.rules.is_pinned(tag.as_str()) {
             return Ok(TagExpiry::Never);
         }
         let both = [self.by_retention(tag, row)?, self.by_patterns(tag, row)?];

@@ -9,8 +9,7 @@ use crate::command::{DeploymentReport, ImageName};
 
 pub(super) fn report(value: &DeploymentReport) -> log::DeploymentReport {
     let DeploymentReport { reporter, added, released, removed, is_removal } = value;
-    let [added, released, removed] = [added, released, removed]
-        .map(|names| names.iter().map(|(repository, reference)| format!("{repository} {reference}")).collect());
+    let [added, released, removed] = [added, released, removed].map(|names| names.iter().map(write_name).collect());
     log::DeploymentReport { reporter: reporter.clone(), added, released, removed, is_removal: *is_removal }
 }
 
@@ -26,7 +25,11 @@ pub(super) fn read_report(message: log::DeploymentReport) -> Result<DeploymentRe
     })
 }
 
-fn read_name(text: &str) -> Result<ImageName, Error> {
+pub(super) fn write_name((repository, reference): &ImageName) -> String {
+    format!("{repository} {reference}")
+}
+
+pub(super) fn read_name(text: &str) -> Result<ImageName, Error> {
     let (repository, reference) = text.split_once(' ').unwrap_or_default();
     Ok((read_repository(repository)?, Reference::parse(reference).map_err(|_| invalid_field("reference"))?))
 }

@@ -7,10 +7,11 @@ use proto::log::gate_change::Change;
 use proto::log::{self, GateErrorReason as Reason};
 
 use super::Error;
+use super::deployments::{read_name, write_name};
 use super::fields::{digest, digests, invalid_field, read_digest, read_digests, read_repository, read_tag, required};
 use crate::codec::Row;
-use crate::command::{Evidence, GateChange, VerifiedSignature};
-use crate::outcome::{GateCause, GateDenial, GateError};
+use crate::command::{BlockDetails, Evidence, GateChange, VerifiedSignature};
+use crate::outcome::{BlockDenial, GateCause, GateDenial, GateError, Refusal};
 
 pub(super) fn row(value: &impl Row) -> Bytes {
     Bytes::from(value.encode())
@@ -69,12 +70,22 @@ pub(super) fn change(value: &GateChange) -> log::GateChange {
             let repository = repository.to_string();
             Change::RemoveOverride(log::SetGateOverride { repository, digest: digest(image), ..Default::default() })
         }
-        GateChange::SetBlock { digest: image, import, reason, parts } => Change::SetBlock(log::SetBlock {
+        GateChange::SetBlock { digest: image, import, reason, parts, details } => Change::SetBlock(log::SetBlock {
             digest: digest(image),
             import: import.clone(),
             reason: reason.clone(),
             parts: digests(parts),
+            layers: digests(&details.layers),
+            blobs: digests(&details.blobs),
+            images: details.images.iter().map(write_name).collect(),
+            since_ms: details.since_ms,
         }),
+        GateChange::ExtendBlocks { manifest, parts, blobs } => Change::ExtendBlocks(log::ExtendBlocks {
+            manifest: digest(manifest),
+            parts: digests(parts),
+            blobs: digests(blobs),
+        }),
+        GateChange::AdvanceDigestIndex => Change::AdvanceDigestIndex(log::AdvanceDigestIndex {}),
         GateChange::RecordFacts { repository, evidence: facts, checked, deferred, seen } => {
             Change::RecordFacts(log::RecordGateFacts {
                 repository: repository.to_string(),
@@ -108,9 +119,19 @@ pub(super) fn read_change(message: log::GateChange) -> Result<GateChange, Error>
         Change::RemoveOverride(log::SetGateOverride { repository, digest, .. }) => {
             GateChange::RemoveOverride { repository: read_repository(&repository)?, digest: read_digest(&digest)? }
         }
-        Change::SetBlock(log::SetBlock { digest, import, reason, parts }) => {
-            GateChange::SetBlock { digest: read_digest(&digest)?, import, reason, parts: read_digests(&parts)? }
+        Change::SetBlock(log::SetBlock { digest, import, reason, parts, layers, blobs, images, since_ms }) => {
+            let images = images.iter().map(|name| read_name(name)).collect::<Result<_, Error>>()?;
+            let details =
+                BlockDetails { layers: read_digests(&layers)?, blobs: read_digests(&blobs)?, images, since_ms };
+            let parts = read_digests(&parts)?;
+            GateChange::SetBlock { digest: read_digest(&digest)?, import, reason, parts, details: Box::new(details) }
         }
+        Change::ExtendBlocks(log::ExtendBlocks { manifest, parts, blobs }) => GateChange::ExtendBlocks {
+            manifest: read_digest(&manifest)?,
+            parts: read_digests(&parts)?,
+            blobs: read_digests(&blobs)?,
+        },
+        Change::AdvanceDigestIndex(log::AdvanceDigestIndex {}) => GateChange::AdvanceDigestIndex,
         Change::RecordFacts(log::RecordGateFacts { repository, evidence, checked, deferred, seen }) => {
             GateChange::RecordFacts {
                 repository: read_repository(&repository)?,
@@ -163,14 +184,31 @@ pub(super) fn denial(value: &GateDenial) -> log::GateDenial {
     }
 }
 
-pub(super) fn read_denial(message: log::GateDenial) -> Result<GateDenial, Error> {
+/// Has the encoding of a gate's denial with the cause `blocked`, whose `image` is the layer.
+pub(super) fn block_denial(value: &BlockDenial) -> log::GateDenial {
+    let blocked = cause("", &GateCause::Blocked { reason: value.reason.clone() });
+    log::GateDenial {
+        repository: value.repository.to_string(),
+        digest: digest(&value.digest),
+        tag: value.tag.as_ref().map(ToString::to_string),
+        causes: vec![log::GateCause { image: value.layer.as_ref().map(digest).unwrap_or_default(), ..blocked }],
+    }
+}
+
+pub(super) fn read_denial(message: log::GateDenial) -> Result<Refusal, Error> {
     let log::GateDenial { repository, digest, tag, causes } = message;
-    Ok(GateDenial {
+    let layer = causes.first().map(|cause| cause.image.clone()).filter(|image| !image.is_empty());
+    let denial = GateDenial {
         repository: read_repository(&repository)?,
         digest: read_digest(&digest)?,
         tag: tag.as_deref().map(read_tag).transpose()?,
         reasons: causes.into_iter().map(read_cause).collect::<Result<_, Error>>()?,
-    })
+    };
+    let mut refusal = Refusal::from(denial);
+    if let (Refusal::Blocked(denial), Some(layer)) = (&mut refusal, layer) {
+        denial.layer = Some(read_digest(&layer)?);
+    }
+    Ok(refusal)
 }
 
 fn cause(prefix: &str, value: &GateCause) -> log::GateCause {

@@ -58,6 +58,7 @@ fn encode_refusal(value: &Refusal) -> log::Refusal {
         Refusal::Denied => Kind::Denied(log::Nothing {}),
         Refusal::Remote(reason) => Kind::Remote(super::remote::refusal(reason.clone())),
         Refusal::Gated(denial) => Kind::Gated(super::gates::denial(denial)),
+        Refusal::Blocked(denial) => Kind::Gated(super::gates::block_denial(denial)),
         Refusal::Deployed { image, reporters } => {
             Kind::Deployed(log::Deployed { image: image.clone(), reporters: reporters.clone() })
         }
@@ -130,7 +131,7 @@ fn read_refusal(log::Refusal { kind }: log::Refusal) -> Result<Refusal, Error> {
         Kind::Fenced(log::Nothing {}) => Refusal::Fenced,
         Kind::Denied(log::Nothing {}) => Refusal::Denied,
         Kind::Remote(reason) => Refusal::Remote(super::remote::read_refusal(reason)?),
-        Kind::Gated(denial) => Refusal::Gated(Box::new(super::gates::read_denial(denial)?)),
+        Kind::Gated(denial) => super::gates::read_denial(denial)?,
         Kind::Deployed(log::Deployed { image, reporters }) => Refusal::Deployed { image, reporters },
         Kind::LastCopies(log::LastCopies { count, bytes, digests }) => {
             Refusal::LastReplicas { count, bytes, digests: read_digests(&digests)? }

@@ -44,7 +44,7 @@ impl Handle {
                     // A stale view may lack a local push or deletion, so the response must carry its warning.
                     None => {
                         let as_of = AsOf::from_view(&view);
-                        return Ok(StoredManifest { as_of, ..self.unstored(content, request) }.into());
+                        return Ok(StoredManifest { as_of, ..self.unstored(content) }.into());
                     }
                     Some(denial) if !can_do_without => return Err(PutError::Gated(Box::new(denial)).into()),
                     Some(_) => Some(Warning::Stale),
@@ -62,7 +62,7 @@ impl Handle {
         content: &Content,
     ) -> Result<Option<GateDenial>, Error> {
         let Reference::Tag(tag) = request.reference else { return Ok(None) };
-        let manifest = self.unstored(content.clone(), ManifestRequest { is_head: false, ..request });
+        let manifest = self.unstored(content.clone());
         Ok(self.registry.manifests().check_unstored_tag(request.repository, tag, &manifest).await?)
     }
 

@@ -2,7 +2,7 @@
 
 use boxed::boxed;
 use bytes::Bytes;
-use domain::{Reference, RepositoryName, Revision};
+use domain::{Digest, Reference, RepositoryName, Revision};
 use registry::gate::Clearance;
 use registry::manifest::StoredManifest;
 use registry::{AsOf, ReadOptions};
@@ -77,7 +77,7 @@ impl Handle {
                     return Ok(Served { value, warning: Some(Warning::Stale) });
                 }
                 (Found::Unstored(content), failure, _) => {
-                    let value = self.unstored(content, request);
+                    let value = self.unstored(content);
                     return Ok(Served { value, warning: failure.map(|_| Warning::Stale) });
                 }
                 (_, Some(failure), None) => return Err(failure.into()),
@@ -116,11 +116,21 @@ impl Handle {
         Ok(self.registry.manifests().get(repository, reference, options, is_head).await?.into())
     }
 
-    pub(super) fn unstored(&self, content: Content, request: ManifestRequest<'_>) -> StoredManifest {
+    /// Downloads a manifest without storing it. `None` if the repository has no source, or the source lacks it.
+    #[boxed]
+    pub async fn read_from_source(&self, repository: &RepositoryName, digest: Digest) -> Result<Option<Bytes>, Error> {
+        let Some(source) = self.source(repository)? else { return Ok(None) };
+        match self.lookups.ask(&source, &Query::Body(digest), Mode::Cached, None).await {
+            Answer { found: Found::Unstored(content), .. } => Ok(Some(content.body)),
+            Answer { failure, .. } => failure.map_or(Ok(None), |failure| Err(failure.into())),
+        }
+    }
+
+    /// Keeps the body for a HEAD request too, because a block may cover one of its layers.
+    pub(super) fn unstored(&self, content: Content) -> StoredManifest {
         let (Content { digest, media_type, body }, revisions) = (content, self.registry.revisions());
         let as_of = AsOf { revision: revisions.applied, stale: !revisions.is_current };
         let size = body.len() as u64;
-        let body = if request.is_head { Bytes::new() } else { body };
         StoredManifest { digest, media_type, size, body, as_of, clearance: Clearance::Unstored }
     }
 }

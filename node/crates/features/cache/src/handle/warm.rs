@@ -11,15 +11,15 @@ use domain::text::escape;
 use domain::{Digest, Reference, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use proto::admin::{WarmUpstreamRequest, WarmUpstreamResponse};
-use registry::ReadOptions;
 use registry::manifest::StoredManifest;
+use registry::{ReadFault, ReadOptions};
 use remotes::OperationError;
-use state::outcome::GateDenial;
+use state::outcome::BlockDenial;
 use upstream::ErrorKind;
 
 use super::Handle;
 use super::manifests::unknown;
-use crate::answer::{Answer, Content, Found, Mode, Query};
+use crate::answer::{Answer, Found, Mode, Query};
 use crate::blob;
 use crate::health::{FailureKind, wait_for_rate_limit};
 use crate::lookup::parse_parts;
@@ -203,6 +203,19 @@ impl Handle {
         })
     }
 
+    async fn block_denial(&self, repository: &RepositoryName, found: &Found) -> Result<Option<BlockDenial>, ReadFault> {
+        match found {
+            Found::Stored(digest) => {
+                let block = self.reads.local_view()?.block_of(repository, digest)?;
+                Ok(block.map(|block| BlockDenial::new(repository, *digest, block)))
+            }
+            Found::Unstored(content) => {
+                self.registry.manifests().check_block(repository, &self.unstored(content.clone())).await
+            }
+            _ => Ok(None),
+        }
+    }
+
     pub(super) async fn warm_manifest(
         &self,
         source: &Source,
@@ -218,10 +231,7 @@ impl Handle {
             }
             answer = self.lookups.ask(source, &query, Mode::Warm, None).await;
         }
-        if let Found::Stored(digest) | Found::Unstored(Content { digest, .. }) = &answer.found
-            && let Some(block) = self.reads.local_view().and_then(|view| view.block_of(digest)).map_err(unavailable)?
-        {
-            let denial = GateDenial::blocked(&source.repository, *digest, block.reason);
+        if let Some(denial) = self.block_denial(&source.repository, &answer.found).await.map_err(unavailable)? {
             return Err(OperationError::Conflict(denial.to_string()));
         }
         match answer {

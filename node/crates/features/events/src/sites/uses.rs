@@ -2,7 +2,7 @@
 
 use boxed::boxed;
 use consensus::{Origin, ProposeError};
-use domain::site::{SiteId, UseReply, UseReport, fingerprint};
+use domain::site::{SiteBlock, SiteId, UseReply, UseReport, blocks_version, fingerprint};
 use state::command::{Command, EventsChange};
 use state::rows::SiteUse;
 use state::view::{self, View};
@@ -48,15 +48,32 @@ fn decide(
     let stored = site.map(|site| view.site_use(site)).transpose()?.flatten();
     let now_ms = view.cluster_time_ms()?;
     let unreported_ms = stored.as_ref().map(|row| now_ms.saturating_sub(row.through_ms));
-    let blocks = Some(view.site_blocks(None)?).filter(|blocks| fingerprint(blocks) != report.blocks);
+    let mut reply = blocks_for(view, report)?;
+    reply.unreported_ms = unreported_ms;
     let stored = stored.unwrap_or_default();
     let mut row = SiteUse { prefixes: scope.prefixes().map(str::to_owned).collect(), ..stored };
     if row.prefixes.len() > SiteUse::PREFIXES_MAX {
         row.prefixes = vec![String::new()];
     }
-    if blocks.is_none() {
+    if reply.blocks.is_none() {
         row.blocks = view.blocks_revision()?;
     }
     let is_due = report.complete && (row != stored || unreported_ms.is_none_or(|ms| ms >= INTERVAL_MS_MIN));
-    Ok((UseReply { interval_ms: 0, unreported_ms, blocks }, is_due.then_some(row)))
+    Ok((reply, is_due.then_some(row)))
+}
+
+/// A reply with the blocks, unless the site has them. A site that cannot store a part of them never has.
+fn blocks_for(view: &View, report: &UseReport) -> Result<UseReply, view::Error> {
+    let blocks = view.site_blocks(None)?;
+    let lifted = view.lifted_blocks()?;
+    let version = blocks_version(&blocks, &lifted);
+    let is_plain = |block: &SiteBlock| block.layers.is_empty() && block.more_parts.is_empty();
+    let is_current = match &report.applied {
+        Some(applied) => *applied == version,
+        None => blocks.iter().all(is_plain) && fingerprint(&blocks) == report.blocks,
+    };
+    if is_current {
+        return Ok(UseReply::default());
+    }
+    Ok(UseReply { blocks: Some(blocks), lifted, version, ..UseReply::default() })
 }

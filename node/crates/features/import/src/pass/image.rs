@@ -11,7 +11,7 @@ use domain::{Digest, Reference, Tag};
 use futures_util::{StreamExt as _, stream};
 use registry::{Condition, ingest};
 use state::outcome::RemoteRefusal;
-use state::rows::{TagOwnership, TagRow};
+use state::rows::{ImageParts, TagOwnership, TagRow};
 use tokio_util::sync::CancellationToken;
 
 use super::document::Document;
@@ -317,7 +317,13 @@ impl ImageCopy<'_> {
     async fn open(&mut self, prepared: Prepared) -> Result<(), Failure> {
         let ImageCopy { pass, repository, writes, .. } = *self;
         let document = &prepared.document;
-        if let Some(block) = pass.view()?.block_of(&document.digest)? {
+        let parts = ImageParts {
+            manifests: document.manifests.iter().map(|child| child.digest).collect(),
+            blobs: document.blobs.iter().map(|child| child.digest).collect(),
+        };
+        let blocks = pass.services.ingester.blocks();
+        let checked = blocks.check_unstored(&repository.target, document.digest, parts).await;
+        if let Some(block) = checked.map_err(|error| Failure::Outage(error.to_string()))? {
             return Err(Failure::Skipped(format!("it is left out, because it is blocked: {}", escape(&block.reason))));
         }
         if pass.mode == Mode::Verify && prepared.needs_put {

@@ -32,7 +32,9 @@ mod unused;
 mod usage;
 mod version_order;
 
+pub(crate) use contents::read_small_blob;
 pub use contents::{PAGE_WAIT, REQUEST_WAIT, add_contents, download_blob};
+pub(crate) use document::Outline;
 pub use image::image;
 pub use images::{TAG_ORDERS, images, tags};
 pub use page::QUERY_CHARS_MAX;

@@ -13,7 +13,7 @@ pub(crate) struct BlockMark {
 
 impl BlockMark {
     pub(crate) fn of(view: &View, repository: &RepositoryName, digest: Digest) -> Result<BlockMark, Error> {
-        Ok(match view.block_of(&digest)? {
+        Ok(match view.block_of(repository, &digest)? {
             Some(block) => BlockMark { reason: block.reason, is_partial: false },
             None => BlockMark { reason: String::new(), is_partial: view.block_within(repository, digest)?.is_some() },
         })

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use domain::{Digest, Reference, RepositoryName};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use state::outcome::BlockDenial;
 
 use super::inventory;
 use crate::error::TAGS_HINT;
@@ -61,7 +62,12 @@ pub async fn manifest(context: &Context, request: ShowImageRequest) -> Result<(D
             Reference::Tag(tag) => view.tag(&repository, tag)?.ok_or_else(unknown)?.digest,
             Reference::Digest(digest) => *digest,
         };
-        Ok((digest, view.manifest_body(&repository, &digest)?.ok_or_else(unknown)?))
+        let body = view.manifest_body(&repository, &digest)?.ok_or_else(unknown)?;
+        // Security control: block-api-manifest
+        if let Some(block) = view.block_of(&repository, &digest)? {
+            return Err(Error::blocked(&BlockDenial::new(&repository, digest, block)));
+        }
+        Ok((digest, body))
     };
     context.blocking(read).await
 }

@@ -75,7 +75,7 @@ impl ApplyContext<'_> {
         let mut promotions = Promotions::new(images, &self.proposal.source.evidence, self.proposal.wall_ms)?;
         for (tag, _) in tags.iter().filter(|(_, row)| row.as_ref().is_none_or(|row| row.digest != put.digest)) {
             if let Some(denial) = promotions.denial(tag, put.digest)? {
-                return Err(Refusal::Gated(Box::new(denial)).into());
+                return Err(Refusal::from(denial).into());
             }
         }
         self.gate_details = promotions.audit_details();

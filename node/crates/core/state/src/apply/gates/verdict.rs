@@ -15,11 +15,12 @@ use crate::command::Evidence;
 use crate::glob;
 use crate::outcome::GateCause;
 use crate::rows::{
-    Assessment, Block, FindingCounts, Gate, GateRow, OpenFindings, ScanDatabase, ScanStatus, SignatureFact,
+    ActiveBlock, Assessment, FindingCounts, Gate, GateRow, OpenFindings, ScanDatabase, ScanStatus, SignatureFact,
 };
 use crate::table::Error;
+use crate::table::blocks::block_of;
 use crate::table::gates::{
-    AssessmentRow, active_notice, active_override, block_of, cluster_time_ms, image_key, signature_key, signer_revision,
+    AssessmentRow, active_notice, active_override, cluster_time_ms, image_key, signature_key, signer_revision,
 };
 use crate::table::read::ReadState;
 use crate::table::scan::ReadScans as _;
@@ -104,7 +105,7 @@ impl<S: ReadState> Examiner<'_, S> {
     ) -> Result<Verdict, Error> {
         let mut verdict = Verdict::default();
         // Security control: block-has-no-exemption
-        if let Some(Block { reason, .. }) = block_of(self.images.state, image)? {
+        if let Some(ActiveBlock { reason, .. }) = block_of(self.images.state, self.images.repository, image)? {
             verdict.gates.push(GateResult { causes: vec![GateCause::Blocked { reason }], ..GateResult::default() });
             return Ok(verdict);
         }

@@ -10,6 +10,7 @@ use crate::command::Eviction;
 use crate::level::SAFETY_LEVEL;
 use crate::rows::{Deletion, DeletionRules, Manifest, RemovedItem, TagGlobs};
 use crate::table::Error;
+use crate::table::blocks::is_evidence;
 use crate::table::identity::named;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
@@ -114,6 +115,7 @@ impl ApplyContext<'_> {
         }
         Ok(self.state.last_use(repository, digest)?.is_none_or(|used| used.number <= last_use)
             && !is_held(self.state, repository, digest)?
+            && !is_evidence(self.state, repository, digest)?
             && self.deployments(repository)?.of_manifest(digest)?.is_empty()
             && graph.live_parents(digest, 1)?.is_empty()
             && !is_pinned(&pinning_rules(self.state, repository)?, &tags))

@@ -42,6 +42,7 @@ fn block(number: u8, parts: &[u8], reason: Option<&str>) -> Command {
         import: String::new(),
         reason: reason.map(str::to_owned),
         parts,
+        details: Box::default(),
     })
 }
 
@@ -232,7 +233,7 @@ fn block_refuses_an_index_and_its_parts_until_the_last_block_goes() {
     let mut fixture = Fixture::one_region();
     let is_blocked = |fixture: &mut Fixture, number| {
         let outcome = fixture.put(put("any/where", number, &[], &[]));
-        matches!(outcome, Outcome::Refused(Refusal::Gated(denial)) if denial.to_string().contains("incident"))
+        matches!(outcome, Outcome::Refused(Refusal::Blocked(denial)) if denial.to_string().contains("incident"))
     };
     fixture.run_ok(block(102, &[101], Some("incident 1")));
     fixture.run_ok(block(103, &[101], Some("incident 2")));

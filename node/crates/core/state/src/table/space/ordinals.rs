@@ -66,6 +66,10 @@ pub(crate) enum Space {
     IdleBlobs = 0x25,
     /// `digest` → entry counts per region. Only for blobs whose placements list regions.
     BlobPlacements = 0x26,
+    /// `digest ‖ repository` → empty. Present while a manifest of the repository has the digest or references it.
+    DigestIndex = 0x27,
+    /// `{}` → the last key that has been indexed. Present until the content from before an upgrade is indexed.
+    DigestIndexCursor = 0x28,
     /// `member` → member, with its region and zone.
     Members = 0x30,
     /// `member` → backlog and backfill counters.
@@ -344,4 +348,10 @@ pub(crate) enum Space {
     SiteUses = 0xf6,
     /// `prefix ‖ 0 ‖ cluster time ‖ site` → empty. Orders those reports.
     SiteUseTimes = 0xf7,
+    /// `digest ‖ key of a block` → empty, for each of the block's layers.
+    BlockedLayers = 0xf8,
+    /// `digest ‖ key of a block` → empty, for each blob of the block's manifests.
+    BlockedBlobs = 0xf9,
+    /// `digest` → when its block was last removed.
+    LiftedBlocks = 0xfa,
 }

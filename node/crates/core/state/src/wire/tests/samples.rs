@@ -460,7 +460,11 @@ fn next_refusal(refusal: &Refusal) -> Option<(&'static str, Refusal)> {
         Refusal::Denied => {
             ("deployed", Refusal::Deployed { image: "team/api:v1".to_owned(), reporters: vec!["prod".to_owned()] })
         }
-        Refusal::Deployed { .. } | Refusal::Invalid(_) | Refusal::Remote(_) | Refusal::Gated(_) => return None,
+        Refusal::Deployed { .. }
+        | Refusal::Invalid(_)
+        | Refusal::Remote(_)
+        | Refusal::Gated(_)
+        | Refusal::Blocked(_) => return None,
     })
 }
 

@@ -62,7 +62,14 @@ pub async fn add_contents(services: &Services, shown: &mut ShowImageResponse, wa
         return Ok(());
     };
     let Some((kind, digest)) = described_by(manifest) else { return Ok(()) };
-    let (state, reason) = match read(services, &repository, kind, digest, wait).await? {
+    let image = Digest::parse(&manifest.digest).map_err(Error::internal)?;
+    let block = services.metadata.local_view()?.block_of(&repository, &image)?;
+    // Security control: block-contents
+    let outcome = match block {
+        Some(block) => Err(Absence::Unavailable(format!("the image is blocked: {}", block.reason))),
+        None => read(services, &repository, kind, digest, wait).await?,
+    };
+    let (state, reason) = match outcome {
         Ok(content) => {
             fill(contents, manifest, &content);
             ("ready", String::new())
@@ -156,10 +163,7 @@ async fn load(
 ) -> Outcome {
     let download = async move {
         let slot = slots.acquire_owned().await.ok()?;
-        let range = ByteRange { start: 0, end: blob.size };
-        let chunks = replication.read_for_job(digest, blob, range).await.ok()?;
-        let body: Vec<u8> = chunks.map_ok(|chunk| chunk.to_vec()).try_concat().await.ok()?;
-        Some((body, slot))
+        Some((read_whole(&replication, digest, blob).await?, slot))
     };
     let Ok(Some((body, slot))) = tokio::time::timeout(READ_TIMEOUT, download).await else {
         return Err(Absence::Unavailable(UNREACHABLE.to_owned()));
@@ -186,6 +190,26 @@ fn parse(kind: Kind, body: &[u8]) -> Result<Content, &'static str> {
     }
 }
 
+/// The bytes of a blob, if it has at most `bytes_max` and can be read within [`REQUEST_WAIT`].
+#[boxed]
+pub(crate) async fn read_small_blob(
+    services: &Services,
+    repository: &RepositoryName,
+    digest: Digest,
+    bytes_max: u64,
+) -> Result<Option<Vec<u8>>, Error> {
+    let Some(blob) = locate(services, repository, &digest)?.ok().filter(|blob| blob.size <= bytes_max) else {
+        return Ok(None);
+    };
+    Ok(tokio::time::timeout(REQUEST_WAIT, read_whole(&services.replication, digest, blob)).await.ok().flatten())
+}
+
+async fn read_whole(replication: &replication::Handle, digest: Digest, blob: Blob) -> Option<Vec<u8>> {
+    let range = ByteRange { start: 0, end: blob.size };
+    let chunks = replication.read_for_job(digest, blob, range).await.ok()?;
+    chunks.map_ok(|chunk| chunk.to_vec()).try_concat().await.ok()
+}
+
 /// The size and the verified bytes of a blob. A dry run reads nothing.
 #[boxed]
 pub async fn download_blob(
@@ -195,6 +219,9 @@ pub async fn download_blob(
 ) -> Result<(u64, BoxStream<'static, Result<Bytes, Error>>), Error> {
     let refused = |reason: String| Error::precondition(format!("the file cannot be downloaded here: {reason}"), "");
     let blob = locate(context.services(), repository, &digest)?.map_err(refused)?;
+    if let Some(denial) = context.services().registry.manifests().blocks().check_blob(repository, digest).await? {
+        return Err(Error::blocked(&denial));
+    }
     let size = blob.size;
     let range = ByteRange { start: 0, end: if context.is_dry_run() { 0 } else { size } };
     // The cause would name nodes and their addresses.

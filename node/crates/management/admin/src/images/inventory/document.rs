@@ -86,6 +86,25 @@ struct Schema1Layer {
     blob_sum: String,
 }
 
+/// What an image consists of.
+pub(crate) struct Outline {
+    /// Lowest first, with repetitions.
+    pub(crate) layers: Vec<Digest>,
+    /// The entries of an index that are no attestations, each with its platform if it names one.
+    pub(crate) platforms: Vec<(Digest, String)>,
+}
+
+impl Outline {
+    pub(crate) fn parse(body: &[u8]) -> Outline {
+        let document = Document::parse(body);
+        let entries = document.manifests.iter().flatten().filter(|entry| entry.attested().is_none());
+        Outline {
+            layers: document.layers.iter().filter_map(Descriptor::digest).collect(),
+            platforms: entries.filter_map(|entry| Some((entry.digest()?, entry.platform.name()))).collect(),
+        }
+    }
+}
+
 impl Document {
     pub(super) fn parse(body: &[u8]) -> Document {
         let mut document: Document = serde_json::from_slice(body).unwrap_or_default();

@@ -111,7 +111,7 @@ fn read(
         counting_since_ms: view.pulls_counted_since()?.unwrap_or(0),
         truncated: parents.len() > ITEMS_MAX,
         deployed: deployments::of_image(view, &name, &digest)?,
-        blocked: view.block_of(&digest)?.map(|block| block.reason).unwrap_or_default(),
+        blocked: view.block_of(&name, &digest)?.map(|block| block.reason).unwrap_or_default(),
         ..ShowImageResponse::default()
     };
     let mut details = Details { summarizer, tree, shared, response };

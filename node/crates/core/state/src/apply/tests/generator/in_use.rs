@@ -5,7 +5,7 @@ use domain::site::SiteId;
 
 use super::CommandGenerator;
 use crate::apply::tests::fixture::{digest, repo, tag};
-use crate::command::{Command, DeploymentReport, EventsChange, GateChange, ImageName};
+use crate::command::{BlockDetails, Command, DeploymentReport, EventsChange, GateChange, ImageName};
 use crate::rows::SiteUse;
 use crate::view::View;
 
@@ -28,12 +28,18 @@ impl CommandGenerator {
                 let [new, part] = [(); 2].map(|()| digest(100 + self.rng.below(20) as u8));
                 let reason = existing.is_none().then(|| "incident".to_owned());
                 let digest = existing.unwrap_or(new);
-                return Command::Gate(GateChange::SetBlock {
-                    digest,
-                    import: String::new(),
-                    reason,
-                    parts: vec![part],
-                });
+                let blobs = vec![self::digest(self.rng.below(20) as u8)];
+                let mut details = BlockDetails::default();
+                match self.rng.below(8) {
+                    0 => return Command::Gate(GateChange::ExtendBlocks { manifest: digest, parts: vec![part], blobs }),
+                    1 => return Command::Gate(GateChange::AdvanceDigestIndex),
+                    2 => details.layers = blobs,
+                    3 => details = BlockDetails { blobs, images: vec![self.image_name()], ..details },
+                    _ => {}
+                }
+                let details = Box::new(details);
+                let parts = vec![part];
+                return Command::Gate(GateChange::SetBlock { digest, import: String::new(), reason, parts, details });
             }
         }
         Command::ReportDeployments(Box::new(report))

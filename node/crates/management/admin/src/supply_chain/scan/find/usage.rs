@@ -85,6 +85,7 @@ pub(crate) fn describe(view: &View, repository: &RepositoryName, image: Digest) 
         tags: tags.iter().take(TAGS_MAX).map(ToString::to_string).collect(),
         used,
         deployed: crate::images::deployments::of_image(view, repository, &image)?,
+        blocked: view.block_of(repository, &image)?.map(|block| block.reason).unwrap_or_default(),
         ..FoundImage::default()
     })
 }
