@@ -14,9 +14,18 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: longshore-report}
 rules:
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
-  - {apiGroups: [apps], resources: [deployments, statefulsets, daemonsets], verbs: [list]}
+  # The job reads every kind that it may list. Add the custom kinds that name images in your cluster.
+  - {apiGroups: [""], resources: [pods, podtemplates, replicationcontrollers], verbs: [list]}
+  - apiGroups: [apps]
+    resources: [controllerrevisions, daemonsets, deployments, replicasets, statefulsets]
+    verbs: [list]
   - {apiGroups: [batch], resources: [cronjobs, jobs], verbs: [list]}
+  - apiGroups: [argoproj.io]
+    resources: [clusterworkflowtemplates, cronworkflows, rollouts, workflowtemplates]
+    verbs: [list]
+  - {apiGroups: [apps.openshift.io], resources: [deploymentconfigs], verbs: [list]}
+  - {apiGroups: [serving.knative.dev], resources: [revisions, services], verbs: [list]}
+  - {apiGroups: [keda.sh], resources: [scaledjobs], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -42,8 +51,8 @@ spec:
           enableServiceLinks: false
           imagePullSecrets: [{name: registry}]
           securityContext:
+            # The image's user is not root. OpenShift assigns another, and would reject a fixed one.
             runAsNonRoot: true
-            runAsUser: 65532
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: report

@@ -1,5 +1,6 @@
 //! `deployed`: reports the images that a cluster runs, and manages the reporters.
 
+mod api_server;
 mod kubernetes;
 
 use std::fs::File;
@@ -11,10 +12,12 @@ use domain::site::parse_site_name;
 use domain::text::escape;
 use proto::admin::{
     ImageNames, ListDeploymentsRequest, ListDeploymentsResponse, ListReportersRequest, ListReportersResponse,
-    RemoveReporterRequest, ReportDeploymentsRequest, ReportDeploymentsResponse,
+    RemoveReporterRequest, ReportDeploymentsRequest, ReportDeploymentsResponse, ReportedKind,
 };
 use workloads::Images;
 
+use self::api_server::InCluster;
+use self::kubernetes::Workloads;
 use crate::commands::listing::{self, ListOptions};
 use crate::failure::describe_io_error;
 use crate::output::table::Style;
@@ -25,7 +28,7 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 const FILE_KIB_MAX: u64 = 2 << 20;
 /// Each request works for ten seconds.
 const REQUESTS_MAX: usize = 100;
-/// The names of other registries that the output shows.
+/// The names without a match that the output shows.
 const SKIPPED_SHOWN_MAX: usize = 5;
 
 #[derive(Debug, Subcommand)]
@@ -53,21 +56,22 @@ pub(crate) enum DeployedCommand {
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("input").required(true), after_help = "\
 Examples:
-  kubectl get pods,deployments,statefulsets,daemonsets,cronjobs -A -o json | cluster-cli deployed report prod-eu -f -
-  docker ps --format '{{.Image}}' | cluster-cli deployed report build-host -f -
+  kubectl get all -A -o json | cluster-cli deployed report prod-eu -f -
+  docker ps -aq | xargs docker inspect | cluster-cli deployed report build-host -f -
 
-No rule deletes a reported image. One that leaves the list stays protected for 7 more days.")]
+No rule deletes an image that the input identifies by a digest, or by a repository and a tag at any host. One that
+leaves the list stays protected for 7 more days. A report that matches no image fails.")]
 pub(crate) struct DeployedReport {
     /// Name of the reporter, such as the name of the cluster
     #[arg(value_parser = reporter_name)]
     name: String,
-    /// Kubernetes objects as JSON or YAML, or image names; - is standard input (repeatable)
+    /// Objects as JSON or YAML, or names, digests and ids of images; - is standard input (repeatable)
     #[arg(short, long, value_name = "FILE", group = "input")]
     file: Vec<PathBuf>,
-    /// Read the workloads from the API server of the Kubernetes cluster in which this command runs
+    /// Read every kind that the service account may list, in the Kubernetes cluster in which this command runs
     #[arg(long, group = "input")]
     in_cluster: bool,
-    /// Another address of this registry in the image names, such as that of a load balancer (repeatable)
+    /// Another address of this registry. A name with it means only the repository of that name (repeatable)
     #[arg(long = "host", value_name = "HOST[:PORT]")]
     hosts: Vec<String>,
     /// Show what would change, and change nothing
@@ -111,21 +115,49 @@ fn unfinished() -> Failure {
 
 async fn report(options: DeployedReport) -> Result<(), Failure> {
     let DeployedReport { name, file, in_cluster, hosts, dry_run, common } = options;
-    let mut images = if in_cluster { kubernetes::read_workloads().await? } else { Images::default() };
+    let workloads =
+        if in_cluster { kubernetes::read_workloads(&InCluster::open()?).await? } else { Workloads::default() };
+    warn(&workloads.warnings);
+    let mut images = Images::new();
     for path in &file {
         images.extend(read_file(path)?);
     }
-    let request = ReportDeploymentsRequest { name, images: images.into_iter().collect(), hosts, dry_run };
+    let request = ReportDeploymentsRequest { name, hosts, dry_run, ..combine(images, workloads) };
+    if request.images.is_empty() {
+        let message = "no object that the service account may list names an image; nothing was changed";
+        return Err(Failure::failed(message, "check the service account's ClusterRole"));
+    }
     let mut response = common.endpoints.call(WRITE, &request, Client::report_deployments).await?;
     for _ in 0..REQUESTS_MAX {
         if response.remaining == 0 {
             warn(&response.warnings);
-            return common.output.print(&response, |_| render_report(&response, dry_run));
+            common.output.print(&response, |_| render_report(&response, dry_run))?;
+            return require_permission(&response);
         }
         let next = common.endpoints.call(WRITE, &request, Client::report_deployments).await?;
         (response.revision, response.remaining) = (next.revision, next.remaining);
     }
     Err(unfinished())
+}
+
+/// The names of a request, and the kinds in which they were found.
+fn combine(mut images: Images, workloads: Workloads) -> ReportDeploymentsRequest {
+    images.extend(workloads.listed.values().flatten().cloned());
+    let images = Vec::from_iter(images);
+    let position = |name: &String| u32::try_from(images.binary_search(name).ok()?).ok();
+    let describe =
+        |(kind, names): (String, Images)| ReportedKind { kind, images: names.iter().filter_map(position).collect() };
+    let kinds = workloads.listed.into_iter().map(describe).collect();
+    let unlisted_kinds = workloads.unlisted.into_iter().collect();
+    ReportDeploymentsRequest { images, kinds, unlisted_kinds, ..ReportDeploymentsRequest::default() }
+}
+
+fn require_permission(response: &ReportDeploymentsResponse) -> Result<(), Failure> {
+    let Some(first) = response.denied.iter().flat_map(|denied| &denied.names).next() else { return Ok(()) };
+    Err(Failure::failed(
+        format!("the account may no longer report {first}, so newly deployed images there are not protected"),
+        "ask an admin of the namespace to run `cluster-cli grant ACCOUNT report PREFIX`",
+    ))
 }
 
 fn read_file(path: &Path) -> Result<Images, Failure> {
@@ -154,6 +186,8 @@ fn render_report(response: &ReportDeploymentsResponse, is_dry_run: bool) -> Stri
     let action = if is_dry_run { "Would update" } else { "Updated" };
     [
         section("Protected", &response.protected, usize::MAX),
+        section("In the trash", &response.trashed, usize::MAX),
+        section("Kept, but no longer yours to report", &response.denied, usize::MAX),
         section("Not found, or not yours to report", &response.not_found, usize::MAX),
         section("Not image names", &response.invalid, usize::MAX),
         section("Skipped, of other registries", &response.skipped, SKIPPED_SHOWN_MAX),
@@ -164,8 +198,11 @@ fn render_report(response: &ReportDeploymentsResponse, is_dry_run: bool) -> Stri
 
 fn render_reporters(response: &ListReportersResponse, colour: bool) -> String {
     let rows = response.items.iter().map(|item| {
-        let state =
-            if item.silent { Cell::styled("silent", Style::Warn) } else { Cell::styled("reporting", Style::Good) };
+        let state = match (item.silent, item.problem.as_str()) {
+            (true, _) => Cell::styled("silent", Style::Warn),
+            (false, "") => Cell::styled("reporting", Style::Good),
+            (false, problem) => Cell::styled(problem, Style::Warn),
+        };
         vec![Cell::from(&item.reporter), state, listing::number(item.images), listing::time(item.reported_at_ms).into()]
     });
     let empty = "no cluster reports its images; see docs/operating/deployed-images.md";

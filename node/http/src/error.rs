@@ -131,7 +131,7 @@ impl ApiError {
         ApiError::bad_request(Code::Unsupported, message)
     }
 
-    fn denied(message: impl Display) -> Self {
+    pub(super) fn denied(message: impl Display) -> Self {
         ApiError::new(StatusCode::FORBIDDEN, Code::Denied, message)
     }
 
@@ -518,7 +518,7 @@ impl From<PutError> for ApiError {
             }
             PutError::Precondition { current } => ApiError::precondition(&error, current),
             PutError::Immutable { .. } => ApiError { cause: Some(Cause::Immutable), ..ApiError::denied(&error) },
-            PutError::TooManyTags { .. } => ApiError::denied(&error),
+            PutError::TooManyTags { .. } | PutError::Deployed(_) => ApiError::denied(&error),
             PutError::Gated(denial) => ApiError::gated(&denial),
             PutError::Blocked(denial) => ApiError::blocked(&denial),
             PutError::NotDurable(_) => ApiError::unavailable(&error).retry_after(RETRY_AFTER_REPLICATION_S),

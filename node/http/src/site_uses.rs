@@ -1,5 +1,5 @@
-//! `POST /v2/_events`: an importing registry reports the images that its clients have used, and a site gets the blocks
-//! (docs/reference/observability.md#edge-site-polls).
+//! `POST /v2/_events`: an importing registry reports the images that its clients have used, and gets the blocks and
+//! the deployed images (docs/reference/observability.md#edge-site-polls).
 
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ pub(super) async fn serve(shared: &HttpState, parts: &Parts, client: &Client, bo
     let report = read(shared, body).await?;
     let address = request_source::grant_address(&parts.extensions);
     let scope = Scope::new(shared.authorizer.listable_prefixes(client, address)?);
+    if let Some(name) = query.get("deployed") {
+        return list_deployed(shared, &scope, RepositoryName::parse(name).map_err(ApiError::unsupported)?).await;
+    }
     for image in &report.images {
         let (name, digest) = image.split_once('@').unwrap_or_default();
         let name = RepositoryName::parse(name).map_err(ApiError::unsupported)?;
@@ -45,6 +48,18 @@ pub(super) async fn serve(shared: &HttpState, parts: &Parts, client: &Client, bo
         reply = shared.sites.exchange(site, &scope, &report).await.map_err(ApiError::unavailable)?;
     }
     reply.interval_ms = shared.registry.site_interval_ms();
+    let body = serde_json::to_vec(&reply).map_err(|error| ApiError::internal(&error))?;
+    headers::finish(Response::builder().header(header::CONTENT_TYPE, "application/json"), Body::from(body))
+}
+
+async fn list_deployed(shared: &HttpState, scope: &Scope, repository: RepositoryName) -> HttpResult {
+    // Security control: site-deployed-scope
+    if !scope.covers(repository.as_str()) {
+        return Err(ApiError::denied("this needs the permission `pull` on the repository"));
+    }
+    let sites = shared.sites.clone();
+    let listed = runtime::spawn_blocking(move || sites.deployed(&repository)).await;
+    let reply = listed.map_err(|error| ApiError::internal(&error))?.map_err(ApiError::unavailable)?;
     let body = serde_json::to_vec(&reply).map_err(|error| ApiError::internal(&error))?;
     headers::finish(Response::builder().header(header::CONTENT_TYPE, "application/json"), Body::from(body))
 }

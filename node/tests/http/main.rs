@@ -13,6 +13,7 @@ mod cluster;
 mod consent;
 mod console;
 mod corruption;
+mod deployed_images;
 mod event_reference;
 mod failover;
 mod false_protections;

@@ -43,7 +43,7 @@ pub(crate) async fn await_deletion(cli: &Operator, image: &str, client: impl Asy
     }
 }
 
-async fn report(cluster: &Cluster, arguments: &str, text: &str) -> Result<String, String> {
+pub(crate) async fn report(cluster: &Cluster, arguments: &str, text: &str) -> Result<String, String> {
     let file = cluster.directory().join("report");
     std::fs::write(&file, text).expect("the directory is writable");
     Operator(cluster.regions[0].endpoint()).try_run(&format!("deployed report {arguments} -f {}", file.display())).await
@@ -89,12 +89,7 @@ async fn reported_images_outlast_rules_and_need_force() {
     registry.put_manifest(APP, "v1", &Manifest::index(&[&platform.manifest])).await.unwrap();
     let unused = push(&registry, APP, "old", 4).await;
     let digest = &running.manifest.digest;
-    let containers = [
-        format!("{host}/{APP}:v1"),
-        format!("{host}/{APP}:gone"),
-        "nginx".to_owned(),
-        "lb.example/team/app:old".to_owned(),
-    ];
+    let containers = [format!("lb.example/{APP}:v1"), format!("{host}/{APP}:gone"), "nginx".to_owned()];
     let containers = Vec::from_iter(
         containers.iter().enumerate().map(|(at, image)| json!({"name": at.to_string(), "image": image})),
     );
@@ -102,12 +97,11 @@ async fn reported_images_outlast_rules_and_need_force() {
     let pod = json!({"kind": "Pod", "spec": {"containers": containers}, "status": {"containerStatuses": statuses}})
         .to_string();
     let printed = report(&cluster, "prod-eu", &pod).await.unwrap();
-    for expected in ["Protected (2)", "report (1):\n  team/app:gone", "other registries (2)", "3 added"] {
+    for expected in ["Protected (2)", "report (1):\n  team/app:gone", "other registries (1)", "3 added"] {
         assert!(printed.contains(expected), "{printed}");
     }
     assert!(report(&cluster, "prod-eu", &pod).await.unwrap().contains("0 added, 0 kept"));
-    assert!(report(&cluster, "prod-eu --dry-run --host lb.example", &pod).await.unwrap().contains("1 added"));
-    for text in ["", &pod[..pod.len() - 1]] {
+    for text in ["", &pod[..pod.len() - 1], "other.example/nginx:1"] {
         assert!(report(&cluster, "prod-eu", text).await.unwrap_err().contains("nothing was changed"));
     }
 
@@ -170,8 +164,10 @@ async fn cache_keeps_the_images_that_run_under_their_upstream_names() {
 async fn report_of_100_000_images_logs_only_its_changes() {
     let cluster = Cluster::start(1, Options::default()).await;
     push(&cluster.at(0), APP, "v1", 1).await;
-    let names =
-        |first: u32| String::from_iter((first..first + 100_000).map(|number| format!("{APP}@sha256:{number:064x}\n")));
+    let names = |first: u32| {
+        let digests = (first..first + 99_999).map(|number| format!("{APP}@sha256:{number:064x}\n"));
+        String::from_iter(digests.chain([format!("{APP}:v1")]))
+    };
     let revision = async |first| {
         let printed = report(&cluster, "large --json", &names(first)).await.unwrap();
         let response: serde_json::Value = serde_json::from_str(&printed).unwrap();
@@ -183,5 +179,39 @@ async fn report_of_100_000_images_logs_only_its_changes() {
     assert!(second - first < 90, "{first}, {second}");
     let listed = Operator(cluster.regions[0].endpoint()).json("deployed list").await.unwrap();
     assert_eq!(listed[0]["items"][0]["images"], 100_005);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn import_finishes_with_the_images_that_are_deployed_without_a_tag() {
+    let (cluster, source) = (Cluster::start(1, Options::default()).await, SourceRegistry::in_memory().await);
+    let cli = Operator(cluster.regions[0].endpoint());
+    let pinned = Image::new(1, &[1000]);
+    source.push_image(APP, "v1", &pinned).await;
+    source.push_image(APP, "v1", &Image::new(2, &[1000])).await;
+    cli.run(&format!("import start old --from {} {} --prefix old --wait", source.url(), source.allow_flags())).await;
+    let names = format!("harbor.example/{APP}@{} harbor.example/{APP}@sha256:{:064}", pinned.manifest.digest, 0);
+    report(&cluster, "prod", &names).await.unwrap();
+    let (code, _) = cli.exit_code_and_errors("import verify old").await;
+    assert_ne!(code, Some(0), "the pinned image is a difference");
+    cli.run("import finish old --yes").await;
+    cluster.at(0).pull_image(&format!("old/{APP}"), &pinned.manifest.digest, &pinned).await.unwrap();
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn deployed_image_is_not_unused() {
+    let cluster = Cluster::start(1, Options::default()).await;
+    let cli = Operator(cluster.regions[0].endpoint());
+    push(&cluster.at(0), APP, "running", 1).await;
+    push(&cluster.at(0), APP, "idle", 2).await;
+    report(&cluster, "prod", "team/app:running").await.unwrap();
+    let listed = wait::until("the idle image to be listed", WAIT_TIMEOUT, || async {
+        let listed = cli.try_run("usage team --unused 1s").await?;
+        if listed.contains("idle") { Ok(listed) } else { Err(listed) }
+    });
+    assert!(!listed.await.contains("running"));
     cluster.finish().await;
 }

@@ -315,6 +315,20 @@ pub fn config_digest(body: &[u8]) -> Option<Digest> {
     Digest::parse(&serde_json::from_slice::<Image>(body).ok()?.config.digest).ok()
 }
 
+/// True for a layer without any file. The state machine depends on this function, so its results must never change.
+pub fn is_empty_layer(digest: &Digest) -> bool {
+    const EMPTY: [&str; 5] = [
+        // No bytes, and `{}`.
+        "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
+        "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a",
+        // An empty tar archive, and its two common forms in gzip.
+        "5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef",
+        "a3ed95caeb02ffe68cdd9fd84406680ae93d633cb16422d00e8a7c22955b46d4",
+        "4f4fb700ef54461cfa02571ae0db9a0dc1e0cdb5577484a6d75e68dc38e8acc1",
+    ];
+    EMPTY.contains(&digest.hex().as_str())
+}
+
 /// The digest and annotations of each layer that has annotations. The state machine depends on this function, so its
 /// results must never change.
 pub fn annotated_layers(body: &[u8]) -> BTreeSet<(String, BTreeMap<String, String>)> {

@@ -149,6 +149,20 @@ pub struct SiteBlock {
     pub since_ms: u64,
 }
 
+/// The response to `POST /v2/_events?deployed=REPOSITORY`, with which an import finds the images that it must keep.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeployedReply {
+    /// `None` from a release that cannot tell.
+    pub deployed: Option<Vec<DeployedManifest>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeployedManifest {
+    pub digest: String,
+    pub tagged: bool,
+}
+
 /// Identifies the digests, reasons and `parts` of a list that is sorted by digest.
 pub fn fingerprint(blocks: &[SiteBlock]) -> String {
     #[derive(Serialize)]

@@ -58,6 +58,9 @@ pub enum PutError {
     #[error("tag `{tag}` is immutable by the policy of `{prefix}`")]
     Immutable { tag: String, prefix: String },
     /// HTTP 403.
+    #[error("{0}; an empty image cannot replace it")]
+    Deployed(Refusal),
+    /// HTTP 403.
     #[error("at most {allowed} tags may point to one manifest; delete some of them first")]
     TooManyTags { allowed: u64 },
     /// HTTP 403.
@@ -360,6 +363,7 @@ fn put_error(refusal: Refusal, repository: &RepositoryName, metadata: &MetadataC
         Refusal::Remote(RemoteRefusal::Schema1 { .. }) => PutError::Schema1 { repository: repository.clone() },
         Refusal::Precondition { current } => PutError::Precondition { current },
         Refusal::Immutable { tag, prefix } => PutError::Immutable { tag, prefix },
+        Refusal::Deployed { .. } => PutError::Deployed(refusal),
         Refusal::Gated(denial) => PutError::Gated(denial),
         Refusal::Blocked(denial) => PutError::Blocked(denial),
         Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::TagsPerManifest, allowed, .. }) => {

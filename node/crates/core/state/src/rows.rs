@@ -45,7 +45,7 @@ pub use block::{ActiveBlock, Block, ImageParts};
 pub use certificate::Certificate;
 pub use consensus::{ConsensusSettings, LeaderPlacement, TimingSetting};
 pub use deletion_rules::{DeletionRules, PolicyLayer, TagGlobs};
-pub use deployments::{Deployment, Reporter};
+pub use deployments::{Deployment, DeploymentEntry, Reporter};
 pub use dns::{DnsKey, DnsMember, DnsZone, ZoneSettings};
 pub use durability::{FailureDomains, MemberDomain, Requirement};
 pub use events::{

@@ -6,6 +6,7 @@
 mod blob;
 mod changes;
 mod date;
+mod deployed;
 mod document;
 mod download;
 mod export;

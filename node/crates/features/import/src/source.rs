@@ -24,6 +24,8 @@ pub const ENTRIES_MAX: usize = 1_000_000;
 /// The message of a failure names the object and the cause.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 pub type Referrers = Option<Vec<Digest>>;
+/// Each digest with whether it has a tag. `None` if the source may have deployed images, but does not say which.
+pub type Deployed = Option<Vec<(Digest, bool)>>;
 pub type BlobStream = BoxStream<'static, Result<Bytes, Failure>>;
 /// Pages of names in any order, including invalid ones. After an error, the next item is the same page again.
 pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, Failure>>;
@@ -123,6 +125,11 @@ pub trait Source: Send + Sync {
 
     /// The manifests to copy even if no tag reaches them. It may include tagged manifests.
     fn manifests<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Vec<Digest>>;
+
+    /// The manifests that clusters report as deployed to the source.
+    fn deployed<'a>(&'a self, _repository: &'a RepositoryName) -> Reply<'a, Deployed> {
+        Box::pin(async { Ok(Some(Vec::new())) })
+    }
 
     /// The digest that a tag has now. It is cheap, but only [`Source::manifest`] proves it.
     fn resolve<'a>(&'a self, repository: &'a RepositoryName, tag: &'a Tag) -> Reply<'a, Digest>;

@@ -130,7 +130,7 @@ async fn copy_blocks(
     Ok(())
 }
 
-/// The job's images that were used since a Unix time, by their names at the source.
+/// The job's images that are deployed or were used since a Unix time, by their names at the source.
 fn used_since(view: &View, job: &Job, since_ms: u64) -> Result<HashMap<String, u64>, Error> {
     let mut used = HashMap::new();
     let mut last = None;
@@ -141,6 +141,12 @@ fn used_since(view: &View, job: &Job, since_ms: u64) -> Result<HashMap<String, u
             for digest in view.images_used_since(&name, since_ms, None)? {
                 used.insert(format!("{source}@{digest}"), view.image_pulls(&name, &digest)?.total().last_used_ms());
             }
+        }
+        let deployed = view.deployed_manifests(&name)?;
+        if !deployed.is_empty()
+            && let Some(source) = job.row.names.to_source(&name).filter(|source| job.selects(source))
+        {
+            used.extend(deployed.iter().map(|digest| (format!("{source}@{digest}"), clock::wall_ms())));
         }
         last = Some(name);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 use domain::event::{Kind, Position, Watermark};
-use domain::site::{SiteState, UseReply, UseReport};
+use domain::site::{DeployedReply, SiteState, UseReply, UseReport};
 use domain::{Digest, RepositoryName, Tag};
 use http::{Method, StatusCode};
 use runtime::clock;
@@ -176,6 +176,21 @@ impl Client {
         response.timeout = timeout;
         let body = response.read("a list of blocks", REPLY_BYTES_MAX).await?;
         serde_json::from_slice(&body).map_err(|_| response.malformed(&body, "something other than a list of blocks"))
+    }
+
+    /// The manifests of a repository that clusters report as deployed to a Longshore registry.
+    #[boxed]
+    pub async fn deployed(&self, repository: &RepositoryName) -> Result<DeployedReply, Error> {
+        let Shared { transport, registry, .. } = &*self.0;
+        let mut url = self.api_url("_events");
+        url.query_pairs_mut().append_pair("deployed", &format!("{}{repository}", registry.namespace));
+        let request = Request::new(Method::POST, url).body("application/json", b"{}".to_vec().into());
+        let timeout = transport.timeout * PAGE_TIMEOUTS;
+        let sent = tokio::time::timeout(timeout, Box::pin(self.send_poll(request))).await;
+        let mut response = sent.map_err(|_| timed_out(&registry.root, timeout))??;
+        response.timeout = timeout;
+        let body = response.read("a list of deployed images", REPLY_BYTES_MAX).await?;
+        serde_json::from_slice(&body).map_err(|_| response.malformed(&body, "something other than deployed images"))
     }
 
     /// Compares the registry's history with `seen`. Sends no request unless the registry is known to be Longshore.

@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 use serde_json::{Deserializer, Error, Value};
 
 use crate::Images;
-use crate::object::{add_object, check_last_page};
+use crate::object::{add_item, check_last_page};
 
 #[derive(Deserialize)]
 struct List<'a> {
@@ -26,7 +26,7 @@ pub(crate) fn add_documents(text: &str, images: &mut Images) -> Result<(), Strin
             },
         };
         for item in items {
-            add_object(&serde_json::from_str(item.get()).map_err(describe)?, images)?;
+            add_item(&serde_json::from_str(item.get()).map_err(describe)?, images)?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! json, yaml   documents, one Kubernetes object at a time
 //! object       the images of one object
 //! names        lists of names
+//! text         names and digests in any text
 //! ```
 
 mod json;
@@ -11,13 +12,14 @@ mod names;
 mod object;
 #[cfg(test)]
 mod tests;
+mod text;
 mod yaml;
 
 use std::collections::BTreeSet;
 
 pub use self::object::add_object;
 
-/// Names of the form `[HOST/]REPOSITORY[:TAG][@DIGEST]`. One from a Kubernetes object may be malformed.
+/// Names of the form `[HOST/]REPOSITORY[:TAG][@DIGEST]`, digests, and ids of images.
 pub type Images = BTreeSet<String>;
 
 /// Takes Kubernetes objects as JSON or YAML, or a list of names. Input that is empty or incomplete is an error.

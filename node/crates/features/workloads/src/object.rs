@@ -1,46 +1,36 @@
-//! Finds the images of a Kubernetes object. It takes every field `image`, so it works for custom resources too.
+//! Finds the images of an object of any kind. A field that holds images can name one in any way, and every other field
+//! is searched as [text](crate::text).
 
-use std::collections::HashMap;
-
-use domain::image_name::{self, Pasted};
-use serde_json::Value;
+use domain::image_name;
+use domain::{Digest, Tag};
+use serde_json::{Map, Value};
 
 use crate::Images;
 use crate::names::add_name;
+use crate::text::{self, Name, holds_images, is_id};
 
-/// The kinds that always have a container.
-const WORKLOADS: [&str; 7] = ["Pod", "Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Job", "CronJob"];
+type Fields = Map<String, Value>;
 
-/// Adds the tags in templates and the digests that run. Also takes a name, or a list of either.
-pub fn add_object(object: &Value, images: &mut Images) -> Result<(), String> {
-    match object {
+/// The keys of the name in an object that describes one image.
+const NAME_KEYS: [&str; 5] = ["name", "newName", "reference", "repo", "repository"];
+/// Users choose the keys of these objects, so a key says nothing about its value.
+const FREE_FORM_KEYS: [&str; 4] = ["annotations", "data", "labels", "stringData"];
+
+/// Takes an object, a name, or a list of either.
+pub(crate) fn add_item(item: &Value, images: &mut Images) -> Result<(), String> {
+    match item {
         Value::String(name) => return add_name(name, images),
-        Value::Array(objects) => return objects.iter().try_for_each(|object| add_object(object, images)),
-        _ => check_last_page(&object["metadata"])?,
+        Value::Array(items) => return items.iter().try_for_each(|item| add_item(item, images)),
+        _ => check_last_page(&item["metadata"])?,
     }
-    let kind = object["kind"].as_str().unwrap_or_default();
-    let mut containers = Vec::new();
-    find_containers(object, &mut containers);
-    if kind == "Status" {
-        return Err(format!("it has an error of Kubernetes: {:.200}", object["message"].as_str().unwrap_or_default()));
-    } else if containers.is_empty()
-        && (WORKLOADS.contains(&kind) || kind.is_empty() && object.get("apiVersion").is_some())
-    {
-        let name = object["metadata"]["name"].as_str().unwrap_or("without a name");
-        return Err(format!("the object {name:.200} has no image, so the input is truncated"));
+    if item["kind"] == "Status" {
+        return Err(format!("it has an error of Kubernetes: {:.200}", item["message"].as_str().unwrap_or_default()));
     }
-    let (statuses, specs): (Vec<_>, Vec<_>) = containers.into_iter().partition(|it| it.get("imageID").is_some());
-    let requested = HashMap::<_, _>::from_iter(specs.iter().map(|spec| (spec["name"].as_str(), image_of(spec))));
-    images.extend(specs.into_iter().filter_map(image_of).map(qualify));
-    for status in statuses {
-        let image = requested.get(&status["name"].as_str()).copied().flatten().or(image_of(status));
-        images.extend(image.map(qualify));
-        // A runtime reports the first repository from which it got these bytes, which may not be the container's.
-        if let Some((repository, digest)) = status["imageID"].as_str().and_then(|id| id.split_once('@')) {
-            let repositories = image.map(|image| image_name::split(image).0).into_iter().chain([repository]);
-            images.extend(repositories.map(|repository| format!("{}@{digest}", qualify(repository))));
-        }
+    // In the JSON of `docker ps`, a name without a tag does not mean `latest`.
+    if let Some(name) = item["Image"].as_str().filter(|_| item.get("RunningFor").is_some()) {
+        return add_name(name, images);
     }
+    add_object(item, images);
     Ok(())
 }
 
@@ -49,27 +39,110 @@ pub(crate) fn check_last_page(metadata: &Value) -> Result<(), String> {
     if has_more { Err("it is only one page of a list".to_owned()) } else { Ok(()) }
 }
 
-/// Containers, their statuses, and image volumes.
-fn find_containers<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
+/// Adds every image that the object names, in any field.
+pub fn add_object(object: &Value, images: &mut Images) {
+    add_text(object, "", images);
+}
+
+/// `label` is the key, the variable or the option whose value this is.
+fn add_text(value: &Value, label: &str, images: &mut Images) {
     match value {
-        Value::Array(elements) => elements.iter().for_each(|element| find_containers(element, found)),
-        Value::Object(entries) => {
-            found.extend((image_of(value).is_some() || entries.contains_key("imageID")).then_some(value));
-            let inner = entries.iter().filter(|(key, _)| !["metadata", "data", "stringData"].contains(&key.as_str()));
-            inner.for_each(|(_, inner)| find_containers(inner, found));
+        Value::String(string) => text::add_words(string, label, images),
+        Value::Array(elements) => {
+            let mut label = label;
+            for element in elements {
+                add_text(element, label, images);
+                label = element.as_str().unwrap_or_default();
+            }
         }
+        Value::Object(fields) => add_fields(fields, false, images),
         _ => {}
     }
 }
 
-/// `None` for the bare id of a config, which a runtime reports for an image without a tag.
-fn image_of(container: &Value) -> Option<&str> {
-    let image = container["image"].as_str().or(container["image"]["reference"].as_str())?.trim();
-    (!image.is_empty() && !image.starts_with("sha256:")).then_some(image)
+/// `is_image` says that the object describes one image.
+fn add_fields(fields: &Fields, is_image: bool, images: &mut Images) {
+    if string(fields, "kind") == Some("Secret") {
+        return;
+    }
+    for (key, value) in fields {
+        text::add_words(key, "", images);
+        let is_name = if is_image {
+            NAME_KEYS.contains(&key.as_str())
+        } else {
+            key == "repository" && fields.contains_key("tag")
+        };
+        match value {
+            _ if is_name || holds_images(key) => add_image_field(fields, key, value, images),
+            Value::Object(entries) if FREE_FORM_KEYS.contains(&key.as_str()) => {
+                entries.iter().for_each(|(key, value)| add_text(value, key, images));
+            }
+            _ if key == "value" => add_text(value, string(fields, "name").unwrap_or_default(), images),
+            _ => add_text(value, key, images),
+        }
+    }
 }
 
-/// For a container runtime, a name without a host is on Docker Hub.
-fn qualify(image: &str) -> String {
-    let image = image_name::strip_scheme(image);
-    if Pasted::parse(image).is_some() { image.to_owned() } else { format!("docker.io/{image}") }
+fn add_image_field(fields: &Fields, key: &str, value: &Value, images: &mut Images) {
+    match value {
+        Value::String(string) => match text::strip_transport(string.trim()) {
+            id if is_id(id) => _ = images.insert(id.to_owned()),
+            other => match Name::parse(other) {
+                Some(name) => add_completed(name, fields, key, images),
+                None => text::add_words(string, key, images),
+            },
+        },
+        Value::Array(elements) => elements.iter().for_each(|element| add_image_field(fields, key, element, images)),
+        Value::Object(inner) => add_fields(inner, true, images),
+        _ => {}
+    }
+}
+
+/// Takes the registry, the tag and the digest that a name lacks from the fields beside it.
+fn add_completed(name: Name<'_>, fields: &Fields, key: &str, images: &mut Images) {
+    let repository = if name.has_host { name.repository.to_owned() } else { qualify(name.repository, fields, key) };
+    let digest = name.digest.map(str::to_owned).or_else(|| {
+        let ids = ["digest", "imageDigest", "imageID"].into_iter().filter_map(|key| string(fields, key));
+        ids.filter_map(|id| Digest::parse(id.rsplit(['@', '/']).next()?).ok()).map(|it| it.to_string()).next()
+    });
+    let tag_key = format!("{key}Tag");
+    let tag = name.tag.map(str::to_owned);
+    let tag =
+        tag.or_else(|| [tag_key.as_str(), "tag", "newTag", "imageTag"].iter().find_map(|key| tag_at(fields, key)));
+    let tags = match (tag, &digest) {
+        (Some(tag), _) => vec![tag],
+        (None, Some(_)) => Vec::new(),
+        // A version may or may not be the tag.
+        (None, None) => tag_at(fields, "version").into_iter().chain(["latest".to_owned()]).collect(),
+    };
+    images.extend(tags.iter().map(|tag| format!("{repository}:{tag}")));
+    images.extend(digest.map(|digest| format!("{repository}@{digest}")));
+}
+
+/// Adds the host. For a container runtime, a name without one is on Docker Hub.
+fn qualify(path: &str, fields: &Fields, key: &str) -> String {
+    let keys = ["registry", "imageRegistry", "hub", "repository"].into_iter().filter(|other| *other != key);
+    for prefix in keys.filter_map(|key| string(fields, key)) {
+        let joined = format!("{}/{path}", prefix.trim_end_matches('/'));
+        match Name::parse(&joined).map(|name| name.has_host) {
+            Some(true) => return joined,
+            Some(false) => return format!("docker.io/{joined}"),
+            None => {}
+        }
+    }
+    format!("docker.io/{path}")
+}
+
+/// YAML reads a tag such as `7` as a number. Charts also put a digest after the tag.
+fn tag_at(fields: &Fields, key: &str) -> Option<String> {
+    let text = match fields.get(key)? {
+        Value::String(text) => image_name::split(text).0.to_owned(),
+        Value::Number(number) => number.to_string(),
+        _ => return None,
+    };
+    Tag::parse(&text).is_ok().then_some(text)
+}
+
+fn string<'a>(fields: &'a Fields, key: &str) -> Option<&'a str> {
+    fields.get(key)?.as_str()
 }

@@ -50,16 +50,86 @@ kind: List
 #[test]
 fn objects_give_template_tags_and_running_digests() {
     let expected = [
-        "docker.io/busybox",
+        "docker.io/busybox:latest",
         "r.example/staging/api@D",
         "r.example/team/api:v1",
-        "r.example/team/api@D",
         "r.example/team/job:v3",
         "r.example/team/model:v2",
+        "D",
     ];
     assert_eq!(names(&kubectl_json()), expected);
     assert_eq!(names(&kubectl_json().repeat(2)), expected);
     assert_eq!(names(&format!("# saved\n---\nspec: {}", kubectl_json().replace('\n', " "))), expected);
+}
+
+#[test]
+fn image_is_found_in_any_field() {
+    let id = &DIGEST[7..];
+    for (object, expected) in [
+        (json!({ "image": "r.example/a:1", "imageID": DIGEST }), "r.example/a:1 r.example/a@D D"),
+        (json!({ "imageID": format!("docker://{DIGEST}") }), "D"),
+        (json!({ "imageID": id }), id),
+        (json!({ "imageName": "postgres:17" }), "docker.io/postgres:17"),
+        (json!({ "sidecar_image": "[::1]:5000/a:1" }), "[::1]:5000/a:1"),
+        (json!({ "image": { "repository": "r.example/a", "tag": 7 } }), "r.example/a:7"),
+        (json!({ "image": { "registry": "r.example", "repository": "a/b", "tag": "1" } }), "r.example/a/b:1"),
+        (json!({ "image": { "name": "r.example/a", "tag": format!("1@{DIGEST}") } }), "r.example/a:1 D"),
+        (json!({ "image": { "repository": "r.example/a", "tag": "", "digest": DIGEST } }), "r.example/a@D D"),
+        (json!({ "web": { "repository": "a/b", "tag": "1" } }), "docker.io/a/b:1"),
+        (json!({ "image": "r.example/a", "imageTag": "1" }), "r.example/a:1"),
+        (json!({ "baseImage": "r.example/a", "version": "1" }), "r.example/a:1 r.example/a:latest"),
+        (json!({ "images": ["a:1", { "newName": "r.example/b", "newTag": "2" }] }), "docker.io/a:1 r.example/b:2"),
+        (json!({ "args": ["--helper=r.example:5000/a:1,r.example/b:2"] }), "r.example/b:2 r.example:5000/a:1"),
+        (
+            json!({ "args": ["--image", "r.example/a", "--init-image=r.example/b"] }),
+            "r.example/a:latest r.example/b:latest",
+        ),
+        (json!({ "env": [{ "name": "WORKER_IMAGE", "value": "r.example/a" }] }), "r.example/a:latest"),
+        (json!({ "command": [format!("skopeo copy 'docker://r.example/a@{DIGEST}' dir:x")] }), "r.example/a@D"),
+        (json!({ "data": { "config.yaml": format!("runner: r.example/a:1\nbase: b@{DIGEST}\n") } }), "r.example/a:1 D"),
+        (json!({ "data": { "spec": { "containers": [{ "image": "a:1" }] } } }), "docker.io/a:1"),
+        (json!({ "metadata": { "annotations": { "proxy": "{\"use\":\"r.example/a:1\"}" } } }), "r.example/a:1"),
+        (json!({ "Image": DIGEST, "Config": { "Image": "r.example/a" } }), "r.example/a:latest D"),
+        (json!({ "Image": "r.example/a", "RunningFor": "2 days ago" }), "r.example/a"),
+    ] {
+        assert_eq!(names(&object.to_string()).join(" "), expected, "{object}");
+    }
+}
+
+#[test]
+fn secrets_are_not_taken_for_images() {
+    let secrets = [
+        "hunter2",
+        "admin:hunter2",
+        "team/hunter2:1",
+        "admin:hunter2@db.example/app:1",
+        "postgres://admin:hunter2@db.example:5432/app",
+        "https://hooks.example/services/hunter2:1",
+        "hooks.example/services/hunter2",
+        &DIGEST[7..],
+    ];
+    for secret in secrets {
+        let object = json!({
+            "metadata": { "annotations": { "note": secret } },
+            "env": [{ "name": "IMAGE_PULL_TOKEN", "value": secret }],
+            "args": ["--password", secret, format!("--token={secret}")],
+            "data": { "password": secret },
+            "imagePullSecret": secret,
+            "image": { "repository": "r.example/a", "tag": "1", "password": secret },
+            "logoImage": "https://admin:hunter2@cdn.example/logo",
+            "nested": { "kind": "Secret", "stringData": { "hash": DIGEST, "name": "r.example/b:1" } },
+        });
+        assert_eq!(names(&object.to_string()), ["r.example/a:1"], "{secret}");
+    }
+}
+
+#[test]
+fn workload_that_waits_for_its_first_build_is_complete() {
+    let waiting =
+        json!({ "apiVersion": "apps/v1", "kind": "Deployment", "spec": { "containers": [{ "image": " " }] } });
+    let list = json!({ "kind": "List", "items": [waiting, { "image": "r.example/a:1" }] }).to_string();
+    let documents = "kind: Deployment\nspec: {containers: [{image: ' '}]}\n---\nspec: {image: r.example/a:1}";
+    assert_eq!([names(&list), names(documents)], [["r.example/a:1"]; 2]);
 }
 
 #[test]
@@ -80,11 +150,11 @@ fn unusual_yaml_beside_an_image_is_accepted() {
     let aliases = format!("[&a x{}]", ", *a".repeat(500));
     let nested = format!("{}{}", "[".repeat(90), "]".repeat(90));
     for value in ["{9000: a, null: b, on: c}", "[.inf, 12e45678]", "!Ref a", "!!binary /w==", &aliases, &nested] {
-        assert_eq!(names(&format!("other: {value}\nimage: r.example/a")), ["r.example/a"], "{value}");
+        assert_eq!(names(&format!("other: {value}\nimage: r.example/a")), ["r.example/a:latest"], "{value}");
     }
     let merged = "base: &base {image: r.example/a}\nweb:\n  <<: *base\n  image: r.example/b";
-    assert_eq!(names(merged), ["r.example/a", "r.example/b"]);
-    assert_eq!(names(&"---\nspec: {image: r.example/a}\n".repeat(2000)), ["r.example/a"]);
+    assert_eq!(names(merged), ["r.example/a:latest", "r.example/b:latest"]);
+    assert_eq!(names(&"---\nspec: {image: r.example/a}\n".repeat(2000)), ["r.example/a:latest"]);
 }
 
 #[test]

@@ -8,8 +8,10 @@ use serde_json::{Map, Value};
 use serde_saphyr::{MergeKeyPolicy, NonFiniteFloatPolicy};
 
 use crate::Images;
-use crate::object::add_object;
+use crate::object::add_item;
 
+/// The kinds that always have a container.
+const WORKLOADS: [&str; 7] = ["Pod", "Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Job", "CronJob"];
 const DEPTH_MAX: usize = 100;
 /// The text that aliases may add, because a small document can expand exponentially. The library limits their nodes.
 const COPIED_BYTES_MAX: usize = 16 << 20;
@@ -46,6 +48,25 @@ pub(crate) fn add_documents(text: &str, images: &mut Images) -> Result<(), Strin
     Ok(())
 }
 
+/// YAML that is cut off can still be valid, so an object must have what its kind requires. Its image may be blank.
+fn add_complete(object: &Value, images: &mut Images) -> Result<(), String> {
+    let kind = object["kind"].as_str().unwrap_or_default();
+    let needs_image = WORKLOADS.contains(&kind) || kind.is_empty() && object.get("apiVersion").is_some();
+    if needs_image && !has_image_field(object) {
+        let name = object["metadata"]["name"].as_str().unwrap_or("without a name");
+        return Err(format!("the object {name:.200} has no image, so the input is truncated"));
+    }
+    add_item(object, images)
+}
+
+fn has_image_field(value: &Value) -> bool {
+    match value {
+        Value::Array(elements) => elements.iter().any(has_image_field),
+        Value::Object(fields) => value["image"].is_string() || fields.values().any(has_image_field),
+        _ => false,
+    }
+}
+
 /// The images of an object or a list. No list is held in memory, because that of a large cluster has gigabytes.
 struct Document(Images);
 
@@ -64,7 +85,7 @@ impl<'de> Visitor<'de> for Document {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut objects: A) -> Result<Document, A::Error> {
         while let Some(object) = objects.next_element()? {
-            add_object(&object, &mut self.0).map_err(A::Error::custom)?;
+            add_complete(&object, &mut self.0).map_err(A::Error::custom)?;
         }
         Ok(self)
     }
@@ -85,7 +106,7 @@ impl<'de> Visitor<'de> for Document {
         if object.get("items").is_some() && !object["kind"].as_str().is_some_and(|kind| kind.ends_with("List")) {
             return Err(A::Error::custom("the list has no `kind`, so it is truncated"));
         }
-        add_object(&object, &mut self.0).map_err(A::Error::custom)?;
+        add_complete(&object, &mut self.0).map_err(A::Error::custom)?;
         Ok(self)
     }
 }

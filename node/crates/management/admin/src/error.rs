@@ -399,6 +399,7 @@ fn explain_rollback(message: String, cause: PutError) -> Error {
         PutError::Gated(denial) => Refusal::Gated(denial).into(),
         PutError::Blocked(denial) => Refusal::Blocked(denial).into(),
         PutError::Write(fault @ WriteFault::Quota(_)) => fault.into(),
+        PutError::Deployed(_) => Error::precondition(message, "choose an image that has layers"),
         PutError::TooManyTags { .. } => Error::precondition(message, "delete some tags of that manifest, then retry"),
         PutError::Missing { .. } => {
             Error::precondition(message, "push the missing content again, or choose another revision")

@@ -240,6 +240,9 @@ problem_codes! {
         ReporterSilent = "reporter_silent": "A reporter of deployed images has sent no report for a day.",
             "A cluster does not report its images" =>
                 "Check its CronJob. If the cluster is gone, run `cluster-cli deployed remove NAME`.";
+        ReportIncomplete = "report_incomplete": "A reporter of deployed images cannot see or protect all that runs.",
+            "A report of deployed images is incomplete" =>
+                "Restore the account's permission `report`, or let the reporter's ClusterRole list the named kinds.";
         MirrorFailing = "mirror_failing": "Pushes to a mirror's target fail.",
             "A mirror is failing" => "Repair the target, or correct the mirror's connection.";
         MirrorLagging = "mirror_lagging": "A mirror that is not paused is more than five minutes behind.",

@@ -17,6 +17,10 @@ pub(super) async fn report(world: &mut World) -> Step {
     world.testbed.note(format!("echo {name} > report"));
     let output = world.command("deployed report prod -f report --json").await?;
     if !output.is_ok() {
+        // A rule may have deleted the tag since it was picked.
+        if world.model.may_expire(&name) && output.text.contains("matches no image") {
+            return Ok(());
+        }
         world.violate(Rule::NoSurprise, "an operator can report an image", output.text);
     } else if output.json()["protected"]["count"] == 1 {
         world.model.metadata.deployed.insert(name);

@@ -8,7 +8,7 @@ use tests::registry::Registry;
 use tests::wait;
 
 use super::{APP, Fleet, cli};
-use crate::registry::in_use::{await_deletion, exists, push};
+use crate::registry::in_use::{await_deletion, exists, push, report};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
@@ -62,6 +62,31 @@ async fn site_follows_a_block_and_keeps_it_offline() {
     await_status(fleet.site.at(0), StatusCode::FORBIDDEN).await;
     fleet.link.heal();
     await_status(fleet.site.at(0), StatusCode::OK).await;
+    fleet.site.finish().await;
+    fleet.central.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn site_keeps_and_copies_the_images_that_are_deployed_at_the_centre() {
+    let fleet = Fleet::start().await;
+    let running = fleet.push("v1", 1).await;
+    let idle = fleet.push("v2", 2).await;
+    fleet.await_image("v1", &running).await;
+    fleet.await_image("v2", &idle).await;
+    let untagged = tests::image::Image::new(3, &[1000]);
+    fleet.central.at(0).push_image(APP, &untagged.manifest.digest, &untagged).await.unwrap();
+    let digests = format!("{} {}", running.blobs[0].digest(), untagged.manifest.digest);
+    report(&fleet.central, "prod", &digests).await.unwrap();
+    for (tag, seed) in [("v1", 4), ("v2", 5)] {
+        fleet.await_image(tag, &fleet.push(tag, seed).await).await;
+    }
+    let site = cli(&fleet.site);
+    await_deletion(&site, &format!("{APP}@{}", idle.manifest.digest), async || ()).await;
+    site.run("import sync central --wait").await;
+    for image in [&running, &untagged] {
+        fleet.site.at(0).pull_image(APP, &image.manifest.digest, image).await.unwrap();
+    }
     fleet.site.finish().await;
     fleet.central.finish().await;
 }

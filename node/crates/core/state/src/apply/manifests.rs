@@ -37,6 +37,7 @@ impl ApplyContext<'_> {
         if changes_media_type && self.meta.format_level >= SAFEGUARDS_LEVEL {
             self.check_media_type_change(&put.repository, &put.digest)?;
         }
+        self.check_placeholder(put, &validated.tags)?;
         // Security control: gate-push
         self.check_gates(put, &validated.tags)?;
         // Validation is complete. The command cannot be refused after this point.

@@ -22,13 +22,15 @@ use self::jobs::{IMAGE_COST_MAX, STEP_COST};
 use self::removal::RemovalPlan;
 use self::restore::{RestorePlan, TagAge};
 use self::selection::Selection;
+use super::deployments::Deployments;
 use super::immutability::Immutability;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::TrashChange;
-use crate::level::IN_USE_LEVEL;
+use crate::level::{IN_USE_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
 use crate::rows::{Actions, TagFilter, TrashAction, TrashReport};
 use crate::table::Error;
+use crate::table::blocks::is_evidence;
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 use crate::table::trash::{Index, Item, job_key};
@@ -268,6 +270,13 @@ impl ApplyContext<'_> {
         for (repository, item) in expired_items(self.state, period_ms, STEP_COST)? {
             if self.state.changes() - changes_before >= self.rules.command_rows_max as u64 {
                 break;
+            }
+            if self.meta.format_level >= SAFE_DEFAULTS_LEVEL
+                && (is_evidence(&*self.state, &repository, &item.digest)?
+                    || !Deployments::of(&*self.state, &repository)?.of_manifest(&item.digest)?.is_empty())
+            {
+                self.postpone_expiry(&repository, &item)?;
+                continue;
             }
             match item.tag {
                 Some(_) => self.remove_entry(&repository, &item)?,

@@ -16,6 +16,10 @@ pub struct DeploymentReport {
     pub removed: Vec<ImageName>,
     /// The reporter goes with its last entry.
     pub is_removal: bool,
+    /// The kinds of objects that name the `added` images (format level 21 and later).
+    pub kinds: Vec<String>,
+    /// Replaces the reporter's [`problem`](crate::rows::Reporter::problem) (format level 21 and later).
+    pub problem: Option<String>,
 }
 
 impl DeploymentReport {

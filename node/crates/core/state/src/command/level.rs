@@ -125,6 +125,9 @@ impl Command {
             Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.report => IN_USE_LEVEL,
             Command::SetPolicy(change) if change.expire.is_some() || change.inherit.expire => SAFE_DEFAULTS_LEVEL,
             Command::Team(TeamChange::SetPolicy { policy, .. }) if !policy.expire.is_empty() => SAFE_DEFAULTS_LEVEL,
+            Command::ReportDeployments(report) if !report.kinds.is_empty() || report.problem.is_some() => {
+                SAFE_DEFAULTS_LEVEL
+            }
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
             Command::Auth(change) if change.needs_namespaces_level() => NAMESPACES_LEVEL,
             Command::Team(TeamChange::SetPolicy { policy, .. }) if policy.scan => NAMESPACES_LEVEL,

@@ -8,13 +8,21 @@ use super::fields::{invalid_field, read_repository};
 use crate::command::{DeploymentReport, ImageName};
 
 pub(super) fn report(value: &DeploymentReport) -> log::DeploymentReport {
-    let DeploymentReport { reporter, added, released, removed, is_removal } = value;
+    let DeploymentReport { reporter, added, released, removed, is_removal, kinds, problem } = value;
     let [added, released, removed] = [added, released, removed].map(|names| names.iter().map(write_name).collect());
-    log::DeploymentReport { reporter: reporter.clone(), added, released, removed, is_removal: *is_removal }
+    log::DeploymentReport {
+        reporter: reporter.clone(),
+        added,
+        released,
+        removed,
+        is_removal: *is_removal,
+        kinds: kinds.clone(),
+        problem: problem.clone(),
+    }
 }
 
 pub(super) fn read_report(message: log::DeploymentReport) -> Result<DeploymentReport, Error> {
-    let log::DeploymentReport { reporter, added, released, removed, is_removal } = message;
+    let log::DeploymentReport { reporter, added, released, removed, is_removal, kinds, problem } = message;
     let read = |names: Vec<String>| names.iter().map(|name| read_name(name)).collect::<Result<_, Error>>();
     Ok(DeploymentReport {
         reporter,
@@ -22,6 +30,8 @@ pub(super) fn read_report(message: log::DeploymentReport) -> Result<DeploymentRe
         released: read(released)?,
         removed: read(removed)?,
         is_removal,
+        kinds,
+        problem,
     })
 }
 

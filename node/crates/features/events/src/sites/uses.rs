@@ -2,7 +2,10 @@
 
 use boxed::boxed;
 use consensus::{Origin, ProposeError};
-use domain::site::{SiteBlock, SiteId, UseReply, UseReport, blocks_version, fingerprint};
+use domain::RepositoryName;
+use domain::site::{
+    DeployedManifest, DeployedReply, SiteBlock, SiteId, UseReply, UseReport, blocks_version, fingerprint,
+};
 use state::command::{Command, EventsChange};
 use state::rows::SiteUse;
 use state::view::{self, View};
@@ -35,6 +38,17 @@ impl Sites {
             metadata.writes.propose(Origin::system(), Command::Events(EventsChange::ReportSiteUse(site, row))).await?;
         }
         Ok(reply)
+    }
+
+    /// The deployed manifests of a repository, which a site or an import must keep. This is a scan.
+    pub fn deployed(&self, repository: &RepositoryName) -> Result<DeployedReply, view::Error> {
+        let view = self.reads.local_view()?;
+        let mut deployed = Vec::new();
+        for digest in view.deployed_manifests(repository)? {
+            let tagged = !view.tags_of(repository, &digest, 1)?.is_empty();
+            deployed.push(DeployedManifest { digest: digest.to_string(), tagged });
+        }
+        Ok(DeployedReply { deployed: Some(deployed) })
     }
 }
 

@@ -213,7 +213,9 @@ impl Pass {
         // A gate needs the signatures before the tag, even those that are also copied under their own tags.
         let is_gated = self.mode == Mode::Copy && !self.view()?.gates_of(target)?.is_empty();
         let mut contents = Contents::default();
-        for name in self.list_tags(source).await? {
+        let names = self.list_tags(source).await?;
+        let mut deployed = Box::pin(self.list_deployed(source, target, &names)).await?;
+        for name in names {
             tokio::task::coop::consume_budget().await;
             let is_selected = options.selects_tag(&name);
             let tag = match Tag::parse(&name) {
@@ -224,6 +226,7 @@ impl Pass {
                 }
                 Err(_) => continue,
             };
+            let is_selected = deployed.remove(&Reference::Tag(tag.clone())) || is_selected;
             if let Some(subject) = tag_subject(&tag).filter(|_| !options.no_tags && (is_gated || !is_selected)) {
                 contents.attachments.entry(subject).or_default().push(Reference::Tag(tag.clone()));
             }
@@ -233,8 +236,9 @@ impl Pass {
         }
         if self.source.kind().lists_untagged() {
             self.add_times_and_untagged(source, &mut contents).await?;
-            contents.entries.sort_by_cached_key(|entry| (entry.modified_ms, entry.reference.to_string()));
         }
+        contents.entries.extend(deployed.into_iter().map(Entry::new));
+        contents.entries.sort_by_cached_key(|entry| (entry.modified_ms, entry.reference.to_string()));
         Ok(contents)
     }
 

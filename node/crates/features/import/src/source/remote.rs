@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use domain::site::DeployedManifest;
 use domain::{Digest, Reference, RepositoryName, Tag};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use upstream::{Catalog, Client, ErrorKind, HistoryCheck, HistoryMark, Pages};
 
-use super::{BlobStream, Listing, Referrers, Reply, Source, SourceKind, SourceManifest};
+use super::{BlobStream, Deployed, Listing, Referrers, Reply, Source, SourceKind, SourceManifest};
 use crate::failure::Failure;
 
 /// Includes the wait for the probes of other images in the repository.
@@ -123,6 +124,20 @@ impl Source for RegistrySource {
 
     fn manifests<'a>(&'a self, _repository: &'a RepositoryName) -> Reply<'a, Vec<Digest>> {
         Box::pin(async { Ok(Vec::new()) })
+    }
+
+    fn deployed<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Deployed> {
+        Box::pin(async move {
+            if !self.client.is_longshore() {
+                return Ok(Some(Vec::new()));
+            }
+            let listed = match self.client.deployed(repository).await {
+                Err(error) if error.is_retryable() => return Err(error.into()),
+                result => result.unwrap_or_default().deployed,
+            };
+            let parse = |it: &DeployedManifest| Some((Digest::parse(&it.digest).ok()?, it.tagged));
+            Ok(listed.and_then(|listed| listed.iter().map(parse).collect()))
+        })
     }
 
     fn resolve<'a>(&'a self, repository: &'a RepositoryName, tag: &'a Tag) -> Reply<'a, Digest> {

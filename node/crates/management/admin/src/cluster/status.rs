@@ -102,7 +102,7 @@ fn fill_metadata(status: &mut NodeStatusResponse, services: &Services) {
     if quorum.is_leader {
         status.warnings.extend(policy::problems(&view).unwrap_or_default());
         status.warnings.extend(crate::supply_chain::scan::status::problems(&view).unwrap_or_default());
-        status.warnings.extend(crate::images::deployments::problem(&view).unwrap_or_default());
+        status.warnings.extend(crate::images::deployments::problems(&view).unwrap_or_default());
         status.next_retention_ms = retention::local_next_run_ms(services);
     }
     if let (Ok(Some(meta)), Ok(hash)) = (view.meta(), view.state_hash()) {

@@ -1,5 +1,8 @@
 //! Lists and removes the reporters of deployed images, and says where an image runs.
 
+mod difference;
+mod kinds;
+mod matching;
 mod names;
 mod report;
 
@@ -33,14 +36,24 @@ fn is_silent(row: &rows::Reporter) -> bool {
     clock::wall_ms().saturating_sub(row.at_ms) > SILENCE_MS_MAX
 }
 
-pub(crate) fn problem(view: &View) -> Result<Option<Problem>, Error> {
-    let mut silent = view.reporters()?;
-    silent.retain(|(_, row)| is_silent(row));
-    let names = silent.iter().take(NAMED_MAX).map(|(id, _)| id).join(", ");
-    let reporters = count(silent.len() as u64, "reporter");
-    let message =
-        format!("{reporters} sent no list of deployed images for a day, so newer images are not protected: {names}");
-    Ok((!silent.is_empty()).then(|| ProblemCode::ReporterSilent.with(message)))
+pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, Error> {
+    let (silent, mut incomplete): (Vec<_>, Vec<_>) = view.reporters()?.into_iter().partition(|(_, row)| is_silent(row));
+    incomplete.retain(|(_, row)| !row.problem.is_empty());
+    let mut problems = Vec::new();
+    if !silent.is_empty() {
+        let names = silent.iter().take(NAMED_MAX).map(|(id, _)| id).join(", ");
+        let reporters = count(silent.len() as u64, "reporter");
+        problems.push(ProblemCode::ReporterSilent.with(format!(
+            "{reporters} sent no list of deployed images for a day, so newer images are not protected: {names}"
+        )));
+    }
+    if !incomplete.is_empty() {
+        let causes = incomplete.iter().take(NAMED_MAX).map(|(id, row)| format!("{id} {}", row.problem)).join("; ");
+        let reporters = count(incomplete.len() as u64, "reporter");
+        let message = format!("{reporters} cannot protect all newly deployed images: {causes}");
+        problems.push(ProblemCode::ReportIncomplete.with(message));
+    }
+    Ok(problems)
 }
 
 /// The reporters that protect a manifest, the current ones first. Pass them to [`redact`] unless the caller has a role.
@@ -110,6 +123,7 @@ pub fn reporters(caller: &Context, request: ListReportersRequest) -> Result<List
         images: row.entries.into(),
         reported_at_ms: row.at_ms,
         silent: is_silent(&row),
+        problem: row.problem,
     };
     Ok(ListReportersResponse { items: page.into_iter().map(describe).collect(), next })
 }
@@ -159,7 +173,7 @@ fn plan_removal(context: &Context, reporter: String) -> Result<Plan<RemoveReport
     let command = CliCommand::new("deployed remove").arg(&reporter);
     let mut plan = Plan::new(Action::Remove, format!("the reporter {reporter}"), command);
     plan.change.risks.extend(risk);
-    plan.commands = report::split(DeploymentReport { removed, ..last.clone() });
+    plan.commands = difference::split(&removed, |removed| DeploymentReport { removed, ..last.clone() });
     // This one is audited.
     plan.commands.push(Command::ReportDeployments(Box::new(last)));
     let plan = plan.warn(WarningCode::DataLoss, [warning]).rate_limited();

@@ -4,7 +4,8 @@
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::ApplyContext;
-use crate::level::VERDICTS_LEVEL;
+use crate::apply::deployments::Deployments;
+use crate::level::{SAFE_DEFAULTS_LEVEL, VERDICTS_LEVEL};
 use crate::rows::{
     EventData, ExceptionKey, NewAdvisory, PackageSet, Policy, RegionPulls, ScanException, ScanFindings, ScanJobId,
 };
@@ -29,13 +30,22 @@ fn fingerprint(NewAdvisory { id, severity }: &NewAdvisory, level: u32) -> [u8; 8
 }
 
 impl ApplyContext<'_> {
-    /// Returns the image, or an index that lists it, if a client has used that recently.
+    /// Returns the image, or an index that lists it, if a client has used that recently or it is deployed.
     pub(super) fn recent_use(&self, repository: &RepositoryName, image: &Digest) -> Result<Option<Digest>, Error> {
         for digest in self.state.with_parents(repository, image)? {
             let row: Option<RegionPulls> = self.state.row(&pulls::image_key(repository, &digest))?;
             if row.is_some_and(|row| self.proposal.wall_ms.saturating_sub(row.total().last_used_ms()) <= RECENT_USE_MS)
             {
                 return Ok(Some(digest));
+            }
+        }
+        if self.meta.format_level >= SAFE_DEFAULTS_LEVEL {
+            let deployments = Deployments::of(&*self.state, repository)?;
+            // An index comes first, because it has the tag.
+            for digest in self.state.with_parents(repository, image)?.into_iter().rev() {
+                if !deployments.of_manifest(&digest)?.is_empty() {
+                    return Ok(Some(digest));
+                }
             }
         }
         Ok(None)

@@ -128,6 +128,64 @@ fn deployed_images_are_deleted_by_hand_only_with_force() {
 }
 
 #[test]
+fn trash_keeps_a_deployed_image_until_its_protection_ends() {
+    let mut fixture = deployed();
+    fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(HOUR), ..policy("") }));
+    let whole = |action| Command::Trash(TrashChange::Repository { action, repository: repo(APP), since: None });
+    let mut forced = fixture.proposal(whole(TrashAction::Delete));
+    forced.source.is_forced = true;
+    fixture.propose(&forced);
+    let trashed_after = |fixture: &mut Fixture, hours: u64| {
+        for _ in 0..hours {
+            fixture.advance_time(HOUR);
+            let mut last_ms = 0;
+            while let Some(period_ms) = fixture.view().next_trash_period(last_ms).unwrap() {
+                fixture.run_ok(Command::Trash(TrashChange::Expire { period_ms }));
+                last_ms = period_ms;
+            }
+        }
+        fixture.check_invariants();
+        Vec::from_iter((101..120).filter(|number| fixture.view().is_in_trash(&repo(APP), &digest(*number)).unwrap()))
+    };
+    assert_eq!(trashed_after(&mut fixture, 10), [101, 102, 103, 104, 105]);
+    assert_eq!(fixture.view().trashed_tag(&repo(APP), &tag("v1")).unwrap(), Some(digest(102)));
+    assert!(matches!(fixture.run_refused(whole(TrashAction::Purge)), Refusal::Deployed { .. }));
+    assert!(fixture.view().deployment_refusal("team").unwrap().is_some());
+
+    let removed = vec![by_tag("v1"), by_digest(105)];
+    let removal = DeploymentReport { reporter: "prod".to_owned(), removed, is_removal: true, ..Default::default() };
+    fixture.run_ok(Command::ReportDeployments(Box::new(removal)));
+    assert_eq!(trashed_after(&mut fixture, 24), [0_u8; 0]);
+}
+
+#[test]
+fn platform_under_too_many_indexes_counts_as_deployed() {
+    let mut fixture = Fixture::one_region();
+    fixture.image(APP, 101, &[]);
+    let numbered = |number: u16| domain::Algorithm::Sha256.digest(&number.to_be_bytes());
+    for number in 0..1_100 {
+        fixture.put_ok(PutManifest { digest: numbered(number), ..index(102, &[101], &[]) });
+    }
+    let last = (0..1_100).map(numbered).max().unwrap();
+    fixture.run_ok(report("prod", &[(repo(APP), Reference::Digest(last))], &[]));
+    let refusal = fixture.run_refused(Command::DeleteManifest { repository: repo(APP), digest: digest(101) });
+    assert!(matches!(refusal, Refusal::Deployed { .. }), "{refusal}");
+}
+
+#[test]
+fn empty_image_cannot_replace_a_deployed_tag_from_level_21() {
+    for (level, is_refused) in [(IN_USE_LEVEL, false), (crate::SAFE_DEFAULTS_LEVEL, true)] {
+        let mut fixture = Fixture::three_regions_at(level);
+        fixture.put_ok(put(APP, 101, &[], &[]));
+        fixture.put_ok(index(102, &[101], &["v1"]));
+        fixture.run_ok(report("prod", &[by_tag("v1")], &[]));
+        fixture.put_ok(index(103, &[101], &["v1"]));
+        let outcome = fixture.put(put(APP, 104, &[], &["v1"]));
+        assert_eq!(matches!(outcome, Outcome::Refused(Refusal::Deployed { .. })), is_refused, "{outcome:?}");
+    }
+}
+
+#[test]
 fn account_reports_only_its_own_list_and_repositories() {
     let mut fixture = deployed();
     fixture.run_ok(robot("k8s"));

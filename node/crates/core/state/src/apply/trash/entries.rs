@@ -18,6 +18,9 @@ use crate::table::trash::{self, CountRow, EntryRow, Index, Item, TrashedManifest
 use crate::table::undo::undo_key;
 use crate::table::{Batch, Error, pulls, space};
 
+/// The most time by which one step extends the period of an item that must stay.
+const POSTPONEMENT_MS_MAX: u64 = 86_400_000;
+
 impl ApplyContext<'_> {
     pub(in crate::apply) fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Batch> {
         Graph { state: self.state, repository }
@@ -147,6 +150,15 @@ impl ApplyContext<'_> {
         item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.put(key, &Marker))?;
         self.save_undo(repository, item)?;
         self.state.put(item.key(repository), entry)
+    }
+
+    /// Extends the period of an expired item, so that it leaves the front of the queue and is examined again later.
+    pub(super) fn postpone_expiry(&mut self, repository: &RepositoryName, item: &Item) -> Result<(), Error> {
+        let Some(mut entry) = self.graph(repository).entry(item)? else { return Ok(()) };
+        item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.delete(key))?;
+        entry.deletion.period_ms += entry.deletion.period_ms.clamp(1, POSTPONEMENT_MS_MAX);
+        item.index_keys(repository, &entry.deletion).into_iter().try_for_each(|key| self.state.put(key, &Marker))?;
+        self.state.put(item.key(repository), &entry)
     }
 
     /// Removes an item from the trash, if it is there. Returns the blobs that it referenced.

@@ -236,7 +236,9 @@ impl ApplyContext<'_> {
                 let has_more = scan_for_purge(graph, job.since, &mut job.cursor, add)?;
                 // Only the first step knows whether the purge is forced.
                 if self.index == job.start.revision && self.state.namespace_removal(repository.as_str())?.is_none() {
-                    self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
+                    let deployments = self.deployments(repository)?;
+                    deployments.check_all(plan.live_tags.keys(), &plan.manifests)?;
+                    deployments.check_trash()?;
                 }
                 self.purge(repository, &plan)?;
                 plan.add_to(&mut job.report);

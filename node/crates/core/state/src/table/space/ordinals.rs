@@ -336,7 +336,7 @@ pub(crate) enum Space {
     Reporters = 0xf0,
     /// `repository ‖ tag or digest ‖ 0 ‖ reporter` → deployment.
     Deployments = 0xf1,
-    /// `reporter ‖ 0 ‖ repository ‖ tag or digest` → the same row.
+    /// `reporter ‖ 0 ‖ repository ‖ tag or digest` → the same row, with the kinds of objects that name it.
     ReporterLists = 0xf2,
     /// `digest ‖ import` → block. The import is empty for this cluster's own.
     Blocks = 0xf3,

@@ -31,6 +31,10 @@ impl Pass {
             let needed = self.with_children(scope, source, target, needed).await?;
             self.spare(target, Vec::from_iter(needed), &mut removed).await?;
         }
+        if !removed.is_empty() {
+            let deployed = Box::pin(self.select_deployed(source, target, &removed)).await?;
+            self.spare(target, deployed, &mut removed).await?;
+        }
         // Each round deletes the manifests that no remaining index contains.
         while !removed.is_empty() {
             for digest in removed.clone() {

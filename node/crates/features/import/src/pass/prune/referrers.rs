@@ -1,6 +1,6 @@
 //! Deletes the signatures and other referrers that a registry has deleted, although their image stays.
 
-use domain::{Digest, Reference, RepositoryName};
+use domain::{Digest, RepositoryName};
 use state::View;
 
 use super::scope::{Manifests, Scope};
@@ -38,7 +38,7 @@ impl Pass {
         if !self.is_prunable_referrer(&self.view()?, target, &digest)? {
             return Ok(false);
         }
-        if !self.is_missing_at_source(repository, digest).await? {
+        if !self.is_missing_at_source(&repository.source, digest).await? {
             return Ok(false);
         }
         if self.is_additive() {
@@ -48,21 +48,12 @@ impl Pass {
         // If the source has deleted the image too, they go together. An image that is kept here needs its signatures.
         let subject = self.view()?.manifest(target, &digest)?.and_then(|row| row.subject);
         if let Some(subject) = subject
-            && self.is_missing_at_source(repository, subject).await?
+            && self.is_missing_at_source(&repository.source, subject).await?
         {
             return Ok(true);
         }
         self.check_history().await?;
         self.delete_manifest(target, digest).await.map(|()| true)
-    }
-
-    async fn is_missing_at_source(&self, repository: &Repository, digest: Digest) -> Result<bool, Failure> {
-        let reference = Reference::Digest(digest);
-        match self.retry(&|| Box::pin(self.fetch_document(&repository.source, &reference))).await {
-            Err(Failure::Missing(_)) => Ok(true),
-            Err(failure) if !failure.is_confined_to_image() => Err(failure),
-            _ => Ok(false),
-        }
     }
 
     fn is_prunable_referrer(&self, view: &View, target: &RepositoryName, digest: &Digest) -> Result<bool, Failure> {

@@ -1,21 +1,21 @@
 //! Replaces a reporter's list. Only the difference goes to the log.
 
-use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use auth::Viewer;
 use boxed::boxed;
-use domain::reference::image_name;
+use domain::Role;
 use domain::site::is_site_name;
-use domain::{Reference, RepositoryName, Role};
 use futures_util::future::try_join_all;
 use itertools::Itertools as _;
 use runtime::clock;
-use state::command::{Command, DeploymentReport, ImageName};
-use state::rows::{Actions, Deployment};
+use state::SAFE_DEFAULTS_LEVEL;
+use state::command::{Command, DeploymentReport};
 
 use super::NAMED_MAX;
-use super::names::{Resolved, Resolver};
+use super::difference::Difference;
+use super::kinds::Kinds;
+use super::matching::{self, Matches, note};
 use crate::types::{ImageNames, ReportDeploymentsRequest, ReportDeploymentsResponse, WarningCode};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Write};
 
@@ -23,8 +23,6 @@ use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Write
 const IMAGES_MAX: usize = 300_000;
 pub const REQUEST_BYTES_MAX: usize = 64 << 20;
 const HOSTS_MAX: usize = 1_000;
-/// The names of each kind in a response.
-const LISTED_MAX: usize = 1_000;
 /// Commands in flight. More would delay pushes.
 const CONCURRENCY: usize = 4;
 /// A request leaves the remaining commands to the next one after this time.
@@ -70,160 +68,111 @@ impl Mutation<ReportDeploymentsResponse> for ReportDeploymentsRequest {
 fn plan(context: &Context, request: &ReportDeploymentsRequest) -> Result<Plan<ReportDeploymentsResponse>, Error> {
     let account = context.viewer().name().filter(|_| !context.may(Operation::ReportDeployments));
     let reporter = account.into_iter().chain([request.name.as_str()]).join("/");
-    let mut found = Classifier::default();
-    let mut resolver = Resolver::new(context, &request.hosts)?;
-    for text in &request.images {
-        found.add(context, text, resolver.resolve(text)?)?;
-    }
-    let stored = context.view().reported(&reporter, None, usize::MAX)?;
-    let change = diff(reporter.clone(), stored, found.listed, context.view().cluster_time_ms()?);
-    let mut warnings = Vec::new();
-    if found.protected.count == 0 {
-        warnings.push("the report protects no image".to_owned());
-    }
-    if found.trashed.count > 0 {
-        let names = found.trashed.names.iter().take(NAMED_MAX).join(", ");
-        warnings.push(format!("deployed images are in the trash, and expire unless you restore them: {names}"));
-    }
-    if !found.similar_hosts.is_empty() {
-        let hosts = found.similar_hosts.iter().take(NAMED_MAX).join(", ");
-        warnings.push(format!(
-            "images at {hosts} are not protected, although repositories here have the same names; if that is an \
-             address of this registry, pass it with --host"
-        ));
-    }
+    let view = context.view();
+    let has_safe_defaults = view.meta()?.is_some_and(|meta| meta.format_level >= SAFE_DEFAULTS_LEVEL);
+    let kinds = Kinds::parse(request, has_safe_defaults)?;
+    let stored = view.reported_entries(&reporter, None, usize::MAX)?;
+    let images = stored.iter().map(|(image, _)| image).collect();
+    let mut found = matching::find(context, &request.images, &request.hosts, &images)?;
+    require_match(&found)?;
+    let listed = std::mem::take(&mut found.listed);
+    let change = Difference::between(stored, listed, &kinds, &found.denied, view.cluster_time_ms()?);
+    let problem = describe_problem(&found, &change);
+    let warnings = warnings(&found, &change, has_safe_defaults);
+    let mut denied = ImageNames::default();
+    found.denied.iter().for_each(|repository| note(&mut denied, repository.as_str()));
     let response = ReportDeploymentsResponse {
         protected: Some(found.protected),
+        trashed: Some(found.trashed),
         not_found: Some(found.not_found),
         skipped: Some(found.skipped),
         invalid: Some(found.invalid),
-        added: change.added.len() as u64,
+        denied: Some(denied),
+        added: change.added,
         released: change.released.len() as u64,
-        reporter,
+        reporter: reporter.clone(),
         ..ReportDeploymentsResponse::default()
     };
     let command = CliCommand::new("deployed report").arg(&request.name).flag("-f FILE");
-    let mut plan = Plan::new(Action::Update, format!("the list of {}", response.reporter), command);
-    plan.commands = split(change);
-    if plan.commands.is_empty() {
-        let heartbeat = DeploymentReport { reporter: response.reporter.clone(), ..DeploymentReport::default() };
-        plan.commands.push(Command::ReportDeployments(Box::new(heartbeat)));
+    let mut plan = Plan::new(Action::Update, format!("the list of {reporter}"), command);
+    plan.commands = change.into_commands(&reporter);
+    let is_new_problem = view.reporter(&reporter)?.unwrap_or_default().problem != problem;
+    let problem = (has_safe_defaults && is_new_problem).then_some(problem);
+    // Without changes, this shows that the reporter is alive.
+    if plan.commands.is_empty() || problem.is_some() {
+        let last = DeploymentReport { reporter, problem, ..DeploymentReport::default() };
+        plan.commands.push(Command::ReportDeployments(Box::new(last)));
     }
     Ok(plan.warn(WarningCode::NoEffect, warnings).returning(response))
 }
 
-/// Sorts the names of a report by what becomes of them.
-#[derive(Default)]
-struct Classifier {
-    /// The new list. It includes what a repository lacks so far, which is protected as soon as it arrives.
-    listed: HashSet<ImageName>,
-    seen: HashSet<ImageName>,
-    protected: ImageNames,
-    not_found: ImageNames,
-    /// A part of `not_found`.
-    trashed: ImageNames,
-    skipped: ImageNames,
-    invalid: ImageNames,
-    /// Other hosts with a repository name that this registry has too.
-    similar_hosts: BTreeSet<String>,
-}
-
-impl Classifier {
-    fn add(&mut self, context: &Context, text: &str, resolved: Resolved) -> Result<(), Error> {
-        match resolved {
-            Resolved::Invalid => note(&mut self.invalid, text),
-            Resolved::Foreign(host, path) => {
-                note(&mut self.skipped, text);
-                self.similar_hosts.extend(is_reportable(context, &path)?.then_some(host));
-            }
-            Resolved::Local(repository, references) => {
-                let is_reportable = is_reportable(context, &repository)?;
-                for image in references.into_iter().map(|reference| (repository.clone(), reference)) {
-                    if self.seen.insert(image.clone()) {
-                        let is_stored = is_reportable && context.view().contains(&repository, &image.1)?;
-                        let names = if is_stored { &mut self.protected } else { &mut self.not_found };
-                        let name = image_name(repository.as_str(), &image.1.to_string());
-                        note(names, &name);
-                        if !is_stored && is_trashed(context, &image)? {
-                            note(&mut self.trashed, &name);
-                        }
-                        self.listed.extend(is_reportable.then_some(image));
-                    }
-                }
-            }
-        }
-        Ok(())
+/// Such a report is almost always a mistake, and would release every image.
+fn require_match(found: &Matches) -> Result<(), Error> {
+    if found.protected.count + found.trashed.count + found.awaited.count > 0 || !found.denied.is_empty() {
+        return Ok(());
     }
+    let names = [&found.not_found, &found.skipped, &found.invalid].into_iter().flat_map(|names| &names.names);
+    Err(Error::precondition(
+        format!("the report matches no image that you may report here, so nothing was changed: {}", sample(names)),
+        "check the input and the account's permission `report`; if the cluster no longer runs images of this registry, \
+         run `cluster-cli deployed remove NAME`",
+    ))
 }
 
-/// The same for a repository that is missing and one that the caller may not report.
-fn is_reportable(context: &Context, repository: &RepositoryName) -> Result<bool, Error> {
-    let viewer = context.viewer();
-    // Security control: report-scope
-    let is_allowed = context.may(Operation::ReportDeployments)
-        || viewer.is_registry_open()
-        || viewer.permissions(repository).actions.includes(Actions::REPORT);
-    Ok(is_allowed && context.view().repository(repository)?.is_some())
+fn sample<T: std::fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
+    let mut names = names.into_iter();
+    let first = names.by_ref().take(NAMED_MAX).join(", ");
+    if names.next().is_some() { format!("{first}, …") } else { first }
 }
 
-/// False if the caller may not see the repository's whole trash.
-fn is_trashed(context: &Context, (repository, reference): &ImageName) -> Result<bool, Error> {
-    let (view, visibility) = (context.view(), context.visibility());
-    let is_trashed = match reference {
-        Reference::Tag(tag) => view.trashed_tag(repository, tag)?.is_some(),
-        Reference::Digest(digest) => view.is_in_trash(repository, digest)?,
-    };
-    Ok(is_trashed && visibility.includes(repository) && visibility.trash_start(view, repository)?.is_none())
+/// What `status` says after the reporter's name. Empty if the report is complete.
+fn describe_problem(found: &Matches, change: &Difference) -> String {
+    let denied = (!found.denied.is_empty()).then(|| format!("may no longer report {}", sample(&found.denied)));
+    let kinds = (!change.missed_kinds.is_empty()).then(|| format!("cannot list {}", sample(&change.missed_kinds)));
+    denied.into_iter().chain(kinds).join(" and ")
 }
 
-fn note(names: &mut ImageNames, name: &str) {
-    names.count += 1;
-    if names.names.len() < LISTED_MAX {
-        names.names.push(format!("{name:.500}"));
+fn warnings(found: &Matches, change: &Difference, has_safe_defaults: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if found.trashed.count > 0 {
+        let effect = if has_safe_defaults { "cannot be pulled until" } else { "expire unless" };
+        let names = sample(&found.trashed.names);
+        warnings.push(format!("deployed images are in the trash, and {effect} you restore them: {names}"));
     }
-}
-
-/// The changes that turn the `stored` list into `listed`. `now_ms` is cluster time.
-fn diff(
-    reporter: String,
-    stored: Vec<(ImageName, Deployment)>,
-    mut listed: HashSet<ImageName>,
-    now_ms: u64,
-) -> DeploymentReport {
-    let mut change = DeploymentReport { reporter, ..DeploymentReport::default() };
-    for (image, row) in stored {
-        match (row.until_ms, listed.contains(&image)) {
-            (None, true) => _ = listed.remove(&image),
-            (None, false) => change.released.push(image),
-            (Some(_), false) if !row.is_active(now_ms) => change.removed.push(image),
-            (Some(_), _) => {}
-        }
+    if found.awaited.count > 0 {
+        let names = sample(&found.awaited.names);
+        warnings.push(format!("deployed images are missing until the next pass of their import: {names}"));
     }
-    change.added =
-        listed.into_iter().sorted_by_cached_key(|(name, reference)| (name.clone(), reference.to_string())).collect();
-    change
-}
-
-/// Additions come first, so that a report that is cut short protects as much as it can.
-pub(super) fn split(change: DeploymentReport) -> Vec<Command> {
-    let DeploymentReport { reporter, added, released, removed, is_removal } = change;
-    let empty = DeploymentReport { reporter, is_removal, ..DeploymentReport::default() };
-    let [added, released, removed] = [&added, &released, &removed].map(|all| all.chunks(DeploymentReport::CHANGES_MAX));
-    let added = added.map(|part| DeploymentReport { added: part.to_vec(), ..empty.clone() });
-    let released = released.map(|part| DeploymentReport { released: part.to_vec(), ..empty.clone() });
-    let removed = removed.map(|part| DeploymentReport { removed: part.to_vec(), ..empty.clone() });
-    added.chain(released).chain(removed).map(|part| Command::ReportDeployments(Box::new(part))).collect()
+    if !found.whole.is_empty() {
+        warnings.push(format!(
+            "a name without a tag can mean any image, so all images of {} are protected; report tags, digests or ids",
+            sample(&found.whole)
+        ));
+    }
+    if !change.missed_kinds.is_empty() {
+        warnings.push(format!(
+            "these kinds were not listed, so they keep their entries, and their new images are not protected: {}",
+            sample(&change.missed_kinds)
+        ));
+    }
+    warnings
 }
 
 /// Returns the last revision, and the number of commands that are left. The last command follows all others.
 pub(super) async fn propose(write: &Write, commands: &[Command]) -> Result<(u64, u64), Error> {
     let deadline = clock::now() + DURATION_MAX;
     let (others, last) = commands.split_at(commands.len().saturating_sub(1));
-    for (number, batch) in others.chunks(CONCURRENCY).enumerate().filter(|_| !write.is_dry_run()) {
+    // Additions wait for the removals, which make space for them.
+    let has_additions = |command: &Command| matches!(command, Command::ReportDeployments(it) if !it.added.is_empty());
+    let phases = others.chunk_by(|one, other| has_additions(one) == has_additions(other));
+    let batches = Vec::from_iter(phases.flat_map(|phase| phase.chunks(CONCURRENCY)));
+    let mut remaining = commands.len();
+    for batch in if write.is_dry_run() { Vec::new() } else { batches } {
         if clock::now() > deadline {
-            return Ok((write.applied_revision(), (commands.len() - number * CONCURRENCY) as u64));
+            return Ok((write.applied_revision(), remaining as u64));
         }
         try_join_all(batch.iter().map(|command| write.services().execute(write.origin(), command.clone()))).await?;
+        remaining -= batch.len();
     }
     Ok((write.propose(last).await?, 0))
 }

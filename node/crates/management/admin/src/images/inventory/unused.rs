@@ -1,4 +1,4 @@
-//! Lists the images that were not pushed, tagged, pulled or checked during a window.
+//! Lists the images that are not deployed, and were not pushed, tagged, pulled or checked during a window.
 //!
 //! People delete what this lists, so every doubt counts as use. An image is also in use if a related manifest is: an
 //! index that contains it, or a child or attachment of the image or of such an index.
@@ -166,7 +166,8 @@ fn last_use_before(reader: &mut Reader<'_>, image: Digest, window: &Window) -> R
         last_ms = view.image_pulls(repository, &digest)?.total().last_used_ms().max(last_ms);
         // Retention keeps its own record, which can be older than the pull counts.
         let is_retained = view.pulled_at(repository, &digest)?.is_some_and(|at_ms| at_ms >= window.cluster_ms);
-        if last_ms >= window.unix_ms || is_retained || is_pushed_during(reader, digest, &row, window)? {
+        let is_deployed = !view.reporters_of(repository, &digest)?.is_empty();
+        if last_ms >= window.unix_ms || is_retained || is_deployed || is_pushed_during(reader, digest, &row, window)? {
             return Ok(None);
         }
         let mut parts = view.referrer_digests(repository, &digest, IMAGE_READS_MAX)?;

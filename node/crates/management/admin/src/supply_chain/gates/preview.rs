@@ -1,4 +1,4 @@
-//! Finds the recently used images that a gate would refuse, within limits on their number and on time.
+//! Finds the recently used and deployed images that a gate would refuse, within limits on their number and on time.
 
 use std::time::Duration;
 
@@ -42,7 +42,8 @@ fn find_used_images(view: &View, prefix: &str, deadline: Instant) -> Result<(Vec
         if clock::now() >= deadline {
             return Ok((images, false));
         }
-        let used = view.images_used_since(&repository, since_ms, None)?;
+        let mut used = view.images_used_since(&repository, since_ms, None)?;
+        used.extend(view.deployed_manifests(&repository)?);
         for &digest in &used {
             if images.len() == IMAGES_MAX || clock::now() >= deadline {
                 return Ok((images, false));

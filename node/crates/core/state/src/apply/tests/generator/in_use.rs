@@ -6,6 +6,7 @@ use domain::site::SiteId;
 use super::CommandGenerator;
 use crate::apply::tests::fixture::{digest, repo, tag};
 use crate::command::{BlockDetails, Command, DeploymentReport, EventsChange, GateChange, ImageName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::rows::SiteUse;
 use crate::view::View;
 
@@ -41,6 +42,10 @@ impl CommandGenerator {
                 let parts = vec![part];
                 return Command::Gate(GateChange::SetBlock { digest, import: String::new(), reason, parts, details });
             }
+        }
+        if view.meta().unwrap().is_some_and(|meta| meta.format_level >= SAFE_DEFAULTS_LEVEL) && self.rng.one_in(2) {
+            report.kinds = vec!["pods".to_owned()];
+            report.problem = Some(["", "it may not list jobs.batch"][self.rng.below(2)].to_owned());
         }
         Command::ReportDeployments(Box::new(report))
     }

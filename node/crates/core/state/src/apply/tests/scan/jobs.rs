@@ -10,7 +10,7 @@ use crate::apply::tests::access::is_denied;
 use crate::apply::tests::backfill::numbered_digest;
 use crate::apply::tests::fixture::{digest, policy, put, repo};
 use crate::apply::tests::placement::regions;
-use crate::command::{Command, JobOutcome, JobResult, PutManifest, ScanChange, SetPolicy};
+use crate::command::{Command, DeploymentReport, JobOutcome, JobResult, PutManifest, ScanChange, SetPolicy};
 use crate::outcome::{Outcome, Refusal, ScanRefusal};
 use crate::rows::{ScanFindings, ScanJobId, ScanStatus, ScanWorkerReport};
 
@@ -195,6 +195,24 @@ fn new_database_matches_a_package_set_once_and_announces_once_per_repository() {
     assert_eq!(view.package_set(&repo("team/idle"), &digest(PACKAGES)).unwrap().unwrap().generation, 3);
     assert_eq!(view.scan_counts().unwrap().changed, changed, "unchanged findings give an index no work");
     assert_eq!(scans.announced().len(), 2);
+}
+
+#[test]
+fn deployed_image_is_announced_without_a_pull() {
+    let mut scans = Scans::new();
+    for name in ["team/a", "team/idle"] {
+        scans.push(name, 101);
+    }
+    scans.catalog(WORKER, "team/a", 101);
+    let added = vec![(repo("team/a"), domain::Reference::Digest(digest(101)))];
+    let report = DeploymentReport { reporter: "prod".to_owned(), added, ..Default::default() };
+    scans.run(Command::ReportDeployments(Box::new(report)));
+    scans.activate(2);
+    scans.store_documents("team/a", &[FINDINGS + 1]);
+    for job in scans.claimable(1) {
+        scans.finish(WORKER, &job, JobOutcome::Matched(Box::new(findings(FINDINGS + 1, Some(FINDINGS)))));
+    }
+    assert_eq!(scans.announced(), ["team/a CVE-71"]);
 }
 
 #[test]

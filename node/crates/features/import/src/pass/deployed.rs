@@ -1,0 +1,78 @@
+//! Finds the images that an import must copy and keep because they are deployed, although no selected tag names them.
+
+use std::collections::{BTreeSet, HashSet};
+
+use domain::{Digest, Reference, RepositoryName};
+
+use super::Pass;
+use crate::failure::Failure;
+use crate::source::SourceKind;
+
+impl Pass {
+    /// The deployed images to copy besides the selected tags. `tags` are all tags of the source, sorted.
+    pub(super) async fn list_deployed(
+        &self,
+        source: &RepositoryName,
+        target: &RepositoryName,
+        tags: &[String],
+    ) -> Result<HashSet<Reference>, Failure> {
+        let options = &self.job.settings.options;
+        let mut found = HashSet::new();
+        if options.restore || (self.source.kind() != SourceKind::Registry && options.tags.is_empty()) {
+            return Ok(found);
+        }
+        // A site with a filter takes a part of the images on purpose.
+        if options.tags.is_empty() || !options.follow {
+            let deployed = self.retry(&|| self.source.deployed(source)).await?.unwrap_or_default();
+            let unlisted = deployed.into_iter().filter(|(_, is_tagged)| !is_tagged || !options.tags.is_empty());
+            found.extend(unlisted.map(|(digest, _)| Reference::Digest(digest)));
+        }
+        let name = target.clone();
+        for reference in self.services.scan(move |view| view.deployed_references(&name)).await? {
+            let is_needed = match &reference {
+                Reference::Tag(tag) => {
+                    !options.no_tags && tags.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_ok()
+                }
+                Reference::Digest(digest) => {
+                    let is_tagged = !self.view()?.tags_of(target, digest, 1)?.is_empty();
+                    !is_tagged && !self.is_missing_at_source(source, *digest).await?
+                }
+            };
+            found.extend(is_needed.then_some(reference));
+        }
+        Ok(found)
+    }
+
+    /// The manifests among `removed` that are deployed, here or at the source.
+    pub(super) async fn select_deployed(
+        &self,
+        source: &RepositoryName,
+        target: &RepositoryName,
+        removed: &BTreeSet<Digest>,
+    ) -> Result<Vec<Digest>, Failure> {
+        let name = target.clone();
+        let mut deployed = self.services.scan(move |view| view.deployed_manifests(&name)).await?;
+        match self.retry(&|| self.source.deployed(source)).await? {
+            Some(listed) => deployed.extend(listed.into_iter().map(|(digest, _)| digest)),
+            // Any manifest that the source still serves may be deployed there.
+            None => {
+                for digest in removed {
+                    if !self.is_missing_at_source(source, *digest).await? {
+                        deployed.insert(*digest);
+                    }
+                }
+            }
+        }
+        Ok(deployed.intersection(removed).copied().collect())
+    }
+
+    /// True only if the source says so.
+    pub(super) async fn is_missing_at_source(&self, source: &RepositoryName, digest: Digest) -> Result<bool, Failure> {
+        let reference = Reference::Digest(digest);
+        match self.retry(&|| Box::pin(self.fetch_document(source, &reference))).await {
+            Err(Failure::Missing(_)) => Ok(true),
+            Err(failure) if !failure.is_confined_to_image() => Err(failure),
+            _ => Ok(false),
+        }
+    }
+}
