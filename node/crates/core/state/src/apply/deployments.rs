@@ -95,7 +95,9 @@ impl<'a, S: ReadState> Deployments<'a, S> {
             if !seen.insert(digest) {
                 continue;
             }
-            let row = match self.state.manifest(self.repository, &digest)? {
+            let live = self.state.manifest(self.repository, &digest)?;
+            let is_live = live.is_some();
+            let row = match live {
                 None if self.has_safe_defaults => {
                     self.state.row::<TrashedManifest>(&trash::manifest_key(self.repository, &digest))?.map(|it| it.row)
                 }
@@ -106,17 +108,24 @@ impl<'a, S: ReadState> Deployments<'a, S> {
             for tag in self.state.tags_of(self.repository, &digest)? {
                 self.add_listing(Reference::Tag(tag), &mut found)?;
             }
-            pending.extend(row.subject.filter(|_| is_signature(&row)));
+            let subject = row.subject.filter(|_| is_signature(&row));
+            pending.extend(if is_live { subject } else { self.if_trashed(subject)? });
             pending.extend(self.graph().live_parents(&digest, ANCESTORS_MAX)?);
             if self.has_safe_defaults {
                 for tag in self.restorable_tags(&digest)? {
-                    pending.extend(companion_subject(&tag).filter(|_| is_signature_tag(&tag)));
+                    pending.extend(self.if_trashed(companion_subject(&tag).filter(|_| is_signature_tag(&tag)))?);
                     self.add_listing(Reference::Tag(tag), &mut found)?;
                 }
                 pending.extend(self.graph().trashed_relatives(Index::Parents, &digest, ANCESTORS_MAX)?);
             }
         }
         Ok(found)
+    }
+
+    /// A deleted signature stays only with a deleted image. That of a live image was revoked.
+    fn if_trashed(&self, subject: Option<Digest>) -> Result<Option<Digest>, Error> {
+        let Some(subject) = subject else { return Ok(None) };
+        Ok(self.graph().is_trashed(&subject)?.then_some(subject))
     }
 
     /// For a manifest with too many ancestors to examine. Any reporter of the repository may list one of them.
@@ -183,10 +192,16 @@ impl<'a, S: ReadState> Deployments<'a, S> {
 
     /// Refuses to purge the repository's trash if it has any of the listed tags and digests.
     pub(super) fn check_trash(&self) -> Result<(), ApplyError> {
-        self.visit_listed(&mut |reference| match self.target(reference)? {
-            Some(digest) if self.has_safe_defaults && self.graph().is_trashed(&digest)? => self.check(reference),
-            _ => Ok(()),
-        })
+        self.visit_listed(&mut |reference| self.check_trashed(reference))
+    }
+
+    /// Refuses to purge a tag or a manifest that is protected, and only in the trash.
+    pub(super) fn check_trashed(&self, reference: &Reference) -> Result<(), ApplyError> {
+        let is_trashed = match reference {
+            Reference::Tag(tag) => self.state.tag(self.repository, tag)?.is_none() && self.target(reference)?.is_some(),
+            Reference::Digest(digest) => self.graph().is_trashed(digest)?,
+        };
+        if self.has_safe_defaults && is_trashed { self.check(reference) } else { Ok(()) }
     }
 
     /// Visits each tag and digest in any list once, including those whose grace period has ended.

@@ -259,7 +259,9 @@ impl ApplyContext<'_> {
         plan.add_item(&graph, Item::manifest(&digest))?;
         tags.iter().try_for_each(|tag| plan.add_item(&graph, Item::tag(&digest, tag)))?;
         let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
-        self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
+        let deployments = self.deployments(repository)?;
+        deployments.check_all(plan.live_tags.keys(), &plan.manifests)?;
+        tags.into_iter().try_for_each(|tag| deployments.check_trashed(&Reference::Tag(tag)))?;
         self.purge(repository, &plan)?;
         Ok(report)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use domain::repository::prefix_argument;
-use domain::{Reference, RepositoryName, Revision, Tag};
+use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use health::images::image_name;
 use health::units::{bytes, count, duration_ms};
 use itertools::Itertools as _;
@@ -108,7 +108,10 @@ impl Target {
         let name = image_name(self.repository.as_str(), operation.digest.as_deref().unwrap_or_default());
         operation.undo_commands.extend(is_restorable.then(|| format!("cluster-cli trash restore {name}")));
         let can_purge = is_restorable || view.can_purge_permanent_deletions().unwrap_or(false);
-        operation.purge_command = can_purge.then(|| format!("cluster-cli trash purge {name}"));
+        let is_deployed = |digest| view.reporters_of(&self.repository, &digest).is_ok_and(|found| !found.is_empty());
+        let digest = operation.digest.as_deref().and_then(|digest| Digest::parse(digest).ok());
+        let force = if digest.is_some_and(is_deployed) { " --force" } else { "" };
+        operation.purge_command = can_purge.then(|| format!("cluster-cli trash purge {name}{force}"));
         operation
     }
 
