@@ -8,6 +8,7 @@ mod accounts;
 mod ambiguous_input;
 mod anonymous_clients;
 mod blob_api;
+mod blocks;
 mod client;
 mod cluster;
 mod consent;

@@ -4,7 +4,8 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
-use tests::image::{Image, Manifest};
+use tests::content::Content;
+use tests::image::{INDEX, Image, MANIFEST, Manifest};
 use tests::operator::Operator;
 use tests::registry::Registry;
 use tests::source_registry::SourceRegistry;
@@ -16,7 +17,9 @@ async fn assert_refused(registry: &Registry, repository: &str, reference: &str) 
     let request = |method| HttpRequest::new(method, format!("/v2/{repository}/manifests/{reference}"));
     let refused = registry.expect(request(Method::GET), StatusCode::FORBIDDEN).await.expect(reference);
     assert!(refused.text().contains("incident-42"), "{}", refused.text());
-    registry.expect(request(Method::HEAD), StatusCode::FORBIDDEN).await.expect(reference);
+    // This is how containerd begins a pull.
+    let head = request(Method::HEAD).header("accept", format!("{MANIFEST}, {INDEX}, */*"));
+    registry.expect(head, StatusCode::FORBIDDEN).await.expect(reference);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,5 +107,32 @@ async fn caches_imports_mirrors_and_exports_leave_a_blocked_image_out() {
     })
     .await;
     assert_eq!(remote.digest("team/app", &bad.manifest.digest).await, None);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs in CI"]
+async fn derived_images_are_found_and_blocked_only_with_consent() {
+    let cluster = Cluster::start(1, Options::default()).await;
+    let cli = Operator(cluster.regions[0].endpoint());
+    let registry = cluster.at(0);
+    let layers = [1, 2, 3].map(|seed| Content::new(seed, 500));
+    registry.push_image("base", "3", &Image::from_layers(1, &layers[..2])).await.unwrap();
+    registry.push_image("shop/api", "v1", &Image::from_layers(2, &layers)).await.unwrap();
+    let running = cluster.directory().join("running");
+    std::fs::write(&running, format!("{}/shop/api:v1\n", cluster.regions[0].http)).unwrap();
+    cli.run(&format!("deployed report prod-eu -f {}", running.display())).await;
+    let listed = cli.run("image list --based-on base:3").await;
+    assert!(listed.lines().any(|line| line.contains("shop/api@") && line.contains("prod-eu")), "{listed}");
+
+    let command = "block create base:3 --derived --reason incident-42";
+    let (code, plan) = cli.exit_code_and_errors(command).await;
+    assert!(code == Some(2) && plan.contains("(v1), deployed at prod-eu"), "{plan}");
+    registry.manifest("shop/api", "v1").await.unwrap();
+    let done = cli.run(&format!("{command} --yes")).await;
+    assert!(done.contains(layers[1].digest()) && done.contains("mirror"), "{done}");
+    assert_refused(&registry, "shop/api", "v1").await;
+    assert!(cli.run("audit").await.contains("base:3"));
+    assert_eq!(cli.run("events --kind image-blocked").await.matches("image-blocked").count(), 2);
     cluster.finish().await;
 }

@@ -229,3 +229,34 @@ async fn services_that_are_released_together_are_pruned_also_after_a_crash() {
     fleet.await_status("/state", json!("following")).await;
     fleet.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn site_keeps_a_block_that_the_restored_centre_lacks() {
+    let mut fleet = Fleet::with_flags("--follow").await;
+    let image = fleet.release("prod", 1).await;
+    let block = format!("block create {} --reason incident-42 --yes", image.blobs[1].digest());
+    let unblock = format!("block remove {} --yes", image.blobs[1].digest());
+    let await_sites = async |central: &Cluster, command: &str| {
+        super::await_json(central, command, "/pending_sites", json!([])).await;
+    };
+    await_sites(&fleet.central, &block).await;
+    cli(&fleet.central).run(&unblock).await;
+    let snapshot = fleet.central.regions[0].snapshot();
+    await_sites(&fleet.central, &block).await;
+
+    revert(&mut fleet.central, &snapshot);
+    let config = fleet.central.regions[0].data().with_file_name("node.toml");
+    let output = environment::node_command().args(["recover", "--yes", "--config"]).arg(config).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    restart(&mut fleet.central).await;
+    // The site has read the restored centre's blocks once it confirms a new one.
+    await_sites(&fleet.central, &format!("block create sha256:{:064} --reason test", 0)).await;
+    let refused = fleet.site.at(0).manifest(APP, "prod").await;
+    assert!(format!("{refused:?}").contains("incident-42"), "{refused:?}");
+
+    cli(&fleet.central).run(&block).await;
+    cli(&fleet.central).run(&unblock).await;
+    fleet.await_image("prod", &image).await;
+    fleet.site.finish().await;
+}

@@ -6,6 +6,7 @@ mod audit;
 mod auth;
 mod backfill;
 mod blobs;
+mod blocks;
 mod cluster;
 mod conditions;
 mod consensus;

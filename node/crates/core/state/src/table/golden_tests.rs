@@ -58,6 +58,7 @@ impl GoldenLines {
             Space::PendingTags,
             Space::Tags,
             Space::TrashUndo,
+            Space::Blocks,
         ];
         newer[0] += if with_version_2.iter().any(|space| *space as u8 == key[0]) { 2 } else { 1 };
         assert_eq!(R::decode(&newer), Err(DecodeError("unknown version byte")), "{name}");
@@ -576,11 +577,33 @@ fn expiry_rows(lines: &mut GoldenLines) {
     lines.row("team-expiry", &super::team::policy_key("a"), &TeamPolicy { expire, ..TeamPolicy::default() });
 }
 
+fn block_rows(lines: &mut GoldenLines) {
+    use super::blocks::{block_key, lifted_key};
+    use super::digest_index::{CursorRow, index_key};
+    use crate::rows::{Block, LastChange};
+    let block = Block {
+        reason: "r".to_owned(),
+        parts: vec![DIGEST],
+        changed: LastChange { revision: Revision(2), at_ms: 3, actor: "o".to_owned() },
+        layers: Vec::new(),
+        blobs: Vec::new(),
+        image: String::new(),
+        since_ms: 0,
+    };
+    lines.row("block", &block_key(&DIGEST, "i"), &block);
+    let detailed = Block { layers: vec![DIGEST], image: "a:t".to_owned(), since_ms: 5, ..block };
+    lines.row("block-with-layers", &block_key(&DIGEST, ""), &detailed);
+    lines.row("lifted-block", &lifted_key(&DIGEST), &super::retention::TimestampRow(5));
+    lines.row("digest-index", &index_key(&DIGEST, &RepositoryName::parse("a").unwrap()), &Marker);
+    lines.row("digest-index-cursor", &space::root(Space::DigestIndexCursor), &CursorRow(vec![0x11]));
+}
+
 #[test]
 fn rows_match_golden_bytes() {
     let mut lines = GoldenLines(String::new());
     login_rows(&mut lines);
     gate_rows(&mut lines);
+    block_rows(&mut lines);
     pull_rows(&mut lines);
     cluster_rows(&mut lines);
     repository_rows(&mut lines);

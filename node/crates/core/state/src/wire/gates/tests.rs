@@ -1,10 +1,10 @@
 //! Golden bytes for the commands, evidence and refusals of gates.
 
 use domain::digest::encode_hex;
-use domain::{Digest, MemberId, RepositoryName, RequestId, Revision, Severity, Tag};
+use domain::{Digest, MemberId, Reference, RepositoryName, RequestId, Revision, Severity, Tag};
 
-use crate::command::{Command, Evidence, GateChange, Proposal, ProposalSource, VerifiedSignature};
-use crate::outcome::{GateCause, GateDenial, GateError, InvalidCommand, Outcome, Refusal};
+use crate::command::{BlockDetails, Command, Evidence, GateChange, Proposal, ProposalSource, VerifiedSignature};
+use crate::outcome::{BlockDenial, GateCause, GateDenial, GateError, InvalidCommand, Outcome, Refusal};
 use crate::rows::{Assessment, Gate, SignatureFact, SignerTrust};
 use crate::wire::{decode_outcome, decode_proposal, encode_outcome, encode_proposal};
 
@@ -21,7 +21,7 @@ fn evidence() -> Evidence {
     Evidence { signatures: vec![signature], assessments: vec![(IMAGE, assessment)] }
 }
 
-fn changes() -> [(&'static str, GateChange); 7] {
+fn changes() -> [(&'static str, GateChange); 10] {
     let text = str::to_owned;
     let gate = Some(Gate { deny: Some(Severity::High), pulls: true, ..Gate::default() });
     let repository = repository();
@@ -31,6 +31,14 @@ fn changes() -> [(&'static str, GateChange); 7] {
         checked: vec![IMAGE],
         deferred: vec![IMAGE],
         seen: Revision(4),
+    };
+    let images = vec![(repository.clone(), Reference::Tag(Tag::parse("t").unwrap()))];
+    let block = GateChange::SetBlock {
+        digest: IMAGE,
+        import: text("i"),
+        reason: Some(text("r")),
+        parts: vec![IMAGE],
+        details: Box::new(BlockDetails { layers: vec![IMAGE], blobs: vec![IMAGE], images, since_ms: 5 }),
     };
     let set_override =
         GateChange::SetOverride { repository: repository.clone(), digest: IMAGE, reason: text("r"), ttl_ms: 5 };
@@ -42,6 +50,9 @@ fn changes() -> [(&'static str, GateChange); 7] {
         ("remove-override", GateChange::RemoveOverride { repository, digest: IMAGE }),
         ("record-facts", facts),
         ("finish-pass", GateChange::FinishPass { prefix: text("a"), seen: Revision(4), is_settled: false }),
+        ("set-block", block),
+        ("extend-blocks", GateChange::ExtendBlocks { manifest: IMAGE, parts: vec![IMAGE], blobs: vec![IMAGE] }),
+        ("advance-digest-index", GateChange::AdvanceDigestIndex),
     ]
 }
 
@@ -71,7 +82,21 @@ fn refusals() -> Vec<(&'static str, Refusal)> {
     let reasons = causes.map(|cause| (text("a"), cause)).into();
     let denial = GateDenial { repository: repository(), digest: IMAGE, tag: Tag::parse("t").ok(), reasons };
     let errors = errors.into_iter().map(|(name, error)| (name, Refusal::Invalid(InvalidCommand::Gate(error))));
-    errors.chain([("gated", Refusal::Gated(Box::new(denial)))]).collect()
+    let blocked = |layer| {
+        Refusal::Blocked(Box::new(BlockDenial {
+            repository: repository(),
+            digest: IMAGE,
+            tag: None,
+            layer,
+            reason: text("r"),
+        }))
+    };
+    let denials = [
+        ("gated", Refusal::Gated(Box::new(denial))),
+        ("blocked", blocked(None)),
+        ("blocked-layer", blocked(Some(IMAGE))),
+    ];
+    errors.chain(denials).collect()
 }
 
 /// Lines may be added to `golden.txt`, but never changed.

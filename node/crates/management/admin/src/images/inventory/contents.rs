@@ -65,11 +65,12 @@ pub async fn add_contents(services: &Services, shown: &mut ShowImageResponse, wa
     let image = Digest::parse(&manifest.digest).map_err(Error::internal)?;
     let block = services.metadata.local_view()?.block_of(&repository, &image)?;
     // Security control: block-contents
-    let outcome = match block {
-        Some(block) => Err(Absence::Unavailable(format!("the image is blocked: {}", block.reason))),
-        None => read(services, &repository, kind, digest, wait).await?,
-    };
-    let (state, reason) = match outcome {
+    if let Some(block) = block {
+        contents.state = "unavailable".to_owned();
+        contents.reason = format!("the image is blocked: {}", block.reason);
+        return Ok(());
+    }
+    let (state, reason) = match read(services, &repository, kind, digest, wait).await? {
         Ok(content) => {
             fill(contents, manifest, &content);
             ("ready", String::new())

@@ -249,3 +249,13 @@ fn full_disk_shrinks_a_cache_only_if_that_helps() {
         assert_eq!(fixture.manifest_numbers("hub/a"), remaining);
     }
 }
+
+#[test]
+fn blocked_image_is_not_evicted() {
+    let mut fixture = three_images();
+    set_limits(&mut fixture, Some(2_500), None);
+    let earlier = plan(&fixture);
+    fixture.run_ok(crate::apply::tests::blocks::block(101));
+    execute(&mut fixture, earlier);
+    assert_eq!(shrink_to(&mut fixture, 1), [101]);
+}
