@@ -98,7 +98,7 @@ pub enum NodeCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// List or download scheduled backups
+    /// List, check or download scheduled backups
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Restore the cluster from a metadata backup, with this node as its first member
@@ -164,12 +164,23 @@ pub struct BackupKeys {
 pub enum BackupCommand {
     /// Print the names of the backups in backup.directory or backup.bucket, oldest first
     List(ConfigFile),
-    /// Copy a backup from backup.directory or backup.bucket to a file, for `restore`
+    /// Check that a backup in backup.directory or backup.bucket can be restored
+    Check {
+        /// A name that `backup list` printed. Default: the newest complete backup of any member
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Read every byte of the blobs, instead of comparing their sizes
+        #[arg(long)]
+        deep: bool,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Copy a backup's metadata from backup.directory or backup.bucket to a file, for `restore`
     Fetch {
         /// Output file. It must not exist yet
         #[arg(value_name = "FILE")]
         output: PathBuf,
-        /// A name that `backup list` printed. Default: the newest backup of any member
+        /// A name that `backup list` printed. Default: the newest intact backup of any member
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         #[command(flatten)]

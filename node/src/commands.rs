@@ -57,12 +57,7 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             confirm(yes, "--yes", RESET_WARNING)?;
             print(&recover::reset(&config, installed::is_service(&file.source_or_installed()))?);
         }
-        NodeCommand::Backup(BackupCommand::List(file)) => {
-            backup::list(&load_config(&file.source_or_installed(), LoadMode::Reload)?)?;
-        }
-        NodeCommand::Backup(BackupCommand::Fetch { output, name, file }) => {
-            backup::fetch(&load_config(&file.source_or_installed(), LoadMode::Reload)?, name.as_deref(), &output)?;
-        }
+        NodeCommand::Backup(command) => run_backup(command)?,
         NodeCommand::Restore { backup, region, member, drill, keys, file } => {
             print(&recover::restore(load_as_caller(&file)?, &backup, &region, member.as_ref(), &keys, drill)?);
         }
@@ -111,3 +106,12 @@ pub(crate) fn load_config(source: &Source, mode: LoadMode) -> CommandResult<Conf
 const RECOVER_WARNING: &str = "this permanently removes all other nodes, and loses any writes that only they have";
 const RESET_WARNING: &str =
     "this discards the node's identity and metadata, including Raft entries that it has acknowledged";
+
+fn run_backup(command: BackupCommand) -> CommandResult {
+    let load = |file: &ConfigFile| load_config(&file.source_or_installed(), LoadMode::Reload);
+    match command {
+        BackupCommand::List(file) => backup::list(&load(&file)?),
+        BackupCommand::Check { name, deep, file } => backup::check(&load(&file)?, name.as_deref(), deep),
+        BackupCommand::Fetch { output, name, file } => backup::fetch(&load(&file)?, name.as_deref(), &output),
+    }
+}

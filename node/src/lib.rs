@@ -13,7 +13,7 @@
 //! recover                          offline disaster recovery: recover, restore, reset
 //! store                            offline commands that test, migrate and format the blob store
 //! server                           starts the services and bootstraps the node
-//! backup                           scheduled metadata backups
+//! backup                           starts the scheduled backups; lists, fetches and checks them
 //! rejoin                           the join commands that offline commands print
 //! maintenance_job                  keeps a Job of the Helm chart from running twice
 //! installed                        hints and privileges on a machine with the package

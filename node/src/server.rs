@@ -28,7 +28,7 @@ use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
-use crate::telemetry::{BackupStatus, Logs, Metrics};
+use crate::telemetry::{Logs, Metrics};
 
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
@@ -51,7 +51,6 @@ pub struct Server {
     pub(crate) phase: PhaseCell,
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
-    pub(crate) backups: Arc<parking_lot::Mutex<BackupStatus>>,
     pub(crate) monitor: Arc<admin::monitor::Monitor>,
     /// Concurrency limits of the registry listener.
     /// Set once the node is a member.
@@ -105,8 +104,7 @@ impl Server {
         let limits = node_http::Limits::new(http_settings(&config, Capacity::detect()));
         let registry_routes = Swappable::new(node_http::unavailable_routes(limits.clone(), requests.clone(), None));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
-        let backups = Arc::default();
-        metrics.observe_backups(Arc::clone(&backups));
+        metrics.observe_backups(phase.clone());
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         let import_sources = import::source::storage::NodeSources::new(config.storage.data.clone());
         import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());
@@ -120,7 +118,6 @@ impl Server {
             requests,
             transfers,
             metrics,
-            backups,
             monitor: Arc::default(),
             backend: Swappable::new(None),
             dns_server,

@@ -10,7 +10,6 @@ mod traces;
 mod writer;
 
 pub use logs::Logs;
-pub(crate) use metrics::BackupStatus;
 pub use metrics::Metrics;
 pub(crate) use names::DNS_ANSWERS;
 pub use requests::instrument;

@@ -1,57 +1,95 @@
 //! `longshore-node backup list` and `backup fetch`. They need the `backup` keys, but no running node or cluster.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::process::ExitCode;
 
-use itertools::Itertools as _;
+use backup::{Destination, Location, StoredBackup};
+use domain::text::escape;
 
-use super::destination::Destination;
-use super::directory::create_private;
-use super::name::Entry;
-use super::plan;
-use super::worker::{describe, open};
 use crate::config::{Config, describe_io_error};
 use crate::output::{CommandResult, fail, print};
 
-fn open_and_list(config: &Config) -> CommandResult<(Box<dyn Destination>, Vec<Entry>)> {
-    let failed = |error| fail(describe(config, "list", &error), "check the [backup] section of the configuration");
-    let destination = open(config).map_err(failed)?;
-    let entries = destination.list().map_err(failed)?;
-    Ok((destination, entries))
+const CONFIG_HINT: &str = "check the [backup] section of the configuration";
+
+pub(super) struct Listing {
+    pub(super) location: Location,
+    pub(super) destination: Destination,
+    backups: Vec<StoredBackup>,
+}
+
+impl Listing {
+    pub(super) fn read(config: &Config) -> CommandResult<Listing> {
+        let unset = || fail("neither backup.directory nor backup.bucket is set", CONFIG_HINT);
+        let location = config.backup.location().ok_or_else(unset)?;
+        let failed = |error: io::Error| fail(location.describe("list", &error), CONFIG_HINT);
+        let destination = Destination::open(&location).map_err(failed)?;
+        let backups = destination.backups().map_err(failed)?;
+        Ok(Listing { location, destination, backups })
+    }
+
+    /// The named backup, or all of them, newest first. The result is never empty.
+    pub(super) fn candidates(&self, name: Option<&str>) -> CommandResult<Vec<&StoredBackup>> {
+        let named = |name| self.backups.iter().find(|backup| backup.file == name).ok_or("none has that name");
+        let chosen = match name {
+            Some(name) => named(name).map(|backup| vec![backup]),
+            None => backup::newest_first(&self.backups),
+        };
+        chosen.map_err(|reason| {
+            let message = self.location.describe("choose a backup in", &io::Error::other(reason));
+            fail(message, "run `longshore-node backup list`, and pass one of its lines with --name")
+        })
+    }
 }
 
 /// Prints one name per line, oldest first.
 pub(crate) fn list(config: &Config) -> CommandResult {
-    let (_, entries) = open_and_list(config)?;
-    let names =
-        plan::verified(&entries).sorted_by_key(|name| (name.series.incarnation, name.unix_seconds, name.sequence));
-    if names.len() == 0 {
+    let Listing { backups, .. } = Listing::read(config)?;
+    if backups.is_empty() {
         eprintln!("the destination holds no backups");
     }
-    names.for_each(|name| print(&format!("{name}\n")));
+    for backup in &backups {
+        print(&format!("{}\n", escape(&backup.file)));
+    }
     Ok(())
 }
 
-/// Copies the named backup, or the newest, to a new file.
+/// Copies the metadata of the named backup, or of the newest intact one, to a new file.
 pub(crate) fn fetch(config: &Config, name: Option<&str>, output: &Path) -> CommandResult {
-    let (destination, entries) = open_and_list(config)?;
-    let chosen = match name {
-        Some(name) => plan::verified(&entries).find(|found| found.to_string() == name).ok_or("none has that name"),
-        None => plan::newest(&entries),
-    };
-    let name = chosen.map_err(|reason| {
-        let message = describe(config, "choose a backup in", &std::io::Error::other(reason));
-        fail(message, "run `longshore-node backup list`, and pass one of its lines with --name")
-    })?;
-    let path = domain::text::escape(&output.display().to_string()).into_owned();
-    let mut file = create_private(output).map_err(|error| {
+    let listing = Listing::read(config)?;
+    let candidates = listing.candidates(name)?;
+    let path = escape(&output.display().to_string()).into_owned();
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(output).map_err(|error| {
         fail(format!("cannot create {path}: {}", describe_io_error(&error)), "choose a different file name")
     })?;
-    let entry = Entry { name: name.clone(), is_partial: false };
-    destination.copy_to(&entry, &mut file).and_then(|()| file.sync_all()).map_err(|error| {
-        drop(fs::remove_file(output));
-        fail(describe(config, "copy the backup from", &error), "run the command again; no file was written")
-    })?;
-    print(&format!("copied {name} to {path}\n"));
+    let copied = copy_first_intact(&listing, &candidates, &mut file).inspect_err(|_| drop(fs::remove_file(output)))?;
+    print(&format!("copied {} to {path}\n", escape(copied)));
     Ok(())
+}
+
+fn copy_first_intact<'a>(
+    listing: &Listing,
+    candidates: &[&'a StoredBackup],
+    file: &mut File,
+) -> Result<&'a str, ExitCode> {
+    for (position, backup) in candidates.iter().copied().enumerate() {
+        let mut copy = || {
+            file.set_len(0)?;
+            file.rewind()?;
+            listing.destination.copy_to(backup, &mut *file)?;
+            file.sync_all()
+        };
+        let Err(error) = copy() else { return Ok(&backup.file) };
+        let message = listing.location.describe(&format!("copy {} from", escape(&backup.file)), &error);
+        if error.kind() != io::ErrorKind::InvalidData {
+            return Err(fail(message, "run the command again; no file was written"));
+        }
+        if position + 1 == candidates.len() {
+            return Err(fail(message, "choose another backup or destination; no file was written"));
+        }
+        eprintln!("warning: {message}; trying the one before it");
+    }
+    Err(ExitCode::FAILURE)
 }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use backup::Location;
 use blobs::BucketConfig;
 use domain::encoding::read_verbatim;
 use tls::ClusterKey;
@@ -34,9 +35,9 @@ impl Backup {
         })
     }
 
-    /// The bucket's URL or the directory, for messages. `None` if scheduled backups are off.
-    pub(crate) fn destination(&self) -> Option<String> {
-        self.bucket.clone().or_else(|| Some(self.directory.as_ref()?.display().to_string()))
+    /// `None` if scheduled backups are off.
+    pub(crate) fn location(&self) -> Option<Location> {
+        self.bucket_config().map(Location::Bucket).or_else(|| self.directory.clone().map(Location::Directory))
     }
 
     /// Reads `key_file`, if it is set. Blocks.
@@ -90,7 +91,7 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
 pub(super) fn unused_warning(config: &Config, reader: &Reader) -> Option<Diagnostic> {
     let backup = &config.backup;
     let is_intended = backup.key_file.is_some() || backup.bucket_endpoint.is_some();
-    (is_intended && backup.destination().is_none()).then(|| {
+    (is_intended && backup.location().is_none()).then(|| {
         reader.diagnostic("backup.directory", "is not set, so no backups are taken", "set it, or set backup.bucket")
     })
 }

@@ -313,13 +313,15 @@ sections! {
         scrub_every: Option<Span> = Unset("\"30d\"");
     }
 
-    /// Scheduled metadata backups (docs/operating/disaster-recovery.md). Set `directory` or `bucket` to enable them.
+    /// Scheduled backups (docs/operating/backups.md). Set `directory` or `bucket` to enable them.
     Backup in backup {
         /// Write backups to this directory, preferably on another disk. Nodes and clusters can share it.
         directory: Option<PathBuf> = Unset("\"/var/backups/longshore\"");
         /// Write backups to this bucket and prefix: s3://, gs:// or az://. It must be outside `storage.bucket`, and
         /// inherits none of its settings. Nodes and clusters can share it.
-        bucket: Option<String> = Unset("\"s3://registry-backups/metadata\"");
+        bucket: Option<String> = Unset("\"s3://registry-backups/longshore\"");
+        /// Store the blobs too, each of them once and unencrypted. With false, a backup holds only the metadata.
+        blobs: bool = Set("true");
         /// Time between backups, from 1 s to 365 days.
         interval: Span = Set("\"6h\"");
         /// Number of this member's backups to keep, from 1 to 10000.
@@ -327,8 +329,10 @@ sections! {
         /// Include the cluster's keys, encrypted with the first line of this file (`openssl rand -hex 32`). Unset: a
         /// restore loses webhooks, DNSSEC keys and the cluster's TLS certificate.
         key_file: Option<PathBuf> = Unset("\"/etc/longshore/backup.key\"");
-        /// Time after which an unfinished backup counts as failed, from 1 s to 365 days.
+        /// Time after which writing the metadata counts as failed, from 1 s to 365 days. The blobs have no timeout.
         timeout: Span = Set("\"15min\"");
+        /// Warn if the cluster has images, but no member has a complete backup. `cluster-cli dev` turns this off.
+        warn_if_missing: bool = Set("true");
         /// Endpoint URL of the object store. Unset: the provider's default.
         bucket_endpoint: Option<Endpoint> = Unset("\"https://minio.example.com:9000\"");
         /// The cloud provider's region of the bucket.

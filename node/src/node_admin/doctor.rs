@@ -1,5 +1,6 @@
 //! The checks of `cluster-cli doctor`. They read only local state, so they work without a quorum.
 
+mod backups;
 mod findings;
 pub(crate) mod join;
 mod link;
@@ -38,13 +39,14 @@ pub(crate) async fn diagnose(server: &Server, request: DiagnoseRequest) -> Resul
     if let Some(services) = &services {
         links.extend(peers.iter().map(|(node, member)| check_peer(&config, services, node, member)));
     }
-    let (links, mut names, store) =
-        tokio::join!(join_all(links), names::check_member(server, dns_name.as_deref()), store::check(server, None));
+    let names = names::check_member(server, dns_name.as_deref());
+    let backups = join_all(services.as_deref().map(|services| backups::check(server, services, &peers)));
+    let (links, mut names, store, backups) = tokio::join!(join_all(links), names, store::check(server, None), backups);
     let links = links.concat();
     // The other ports of a member that is down say nothing new.
     let failures = links.iter().filter(|link| link.check == "reachability" && link.result() == CheckResult::Failed);
     names.retain(|finding| failures.clone().all(|failure| failure.peer_member != finding.peer_member));
-    Ok(DiagnoseResponse { findings: [vec![check_quorum(services.as_deref()), store], names, links].concat() })
+    Ok(DiagnoseResponse { findings: [vec![check_quorum(services.as_deref()), store], backups, names, links].concat() })
 }
 
 fn check_quorum(services: Option<&Services>) -> Finding {

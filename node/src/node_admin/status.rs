@@ -13,8 +13,6 @@ use crate::server::Server;
 
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     let phase = server.phase.get();
-    let backups = server.backups.lock().clone();
-    let last_backup_ms = backups.last_success_ms;
     let mut status = NodeStatusResponse {
         version: version::RELEASE.to_owned(),
         commit: version::COMMIT.to_owned(),
@@ -28,8 +26,6 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         insecure: server.config().peer.insecure && server.keys().is_none(),
         keys_in_clear: server.keys().is_some() && !server.seals.is_enabled(),
         profile: server.profile_name().to_owned(),
-        backup_interval_ms: backups.interval.and_then(|interval| interval.as_millis().try_into().ok()),
-        last_backup_ago_ms: (last_backup_ms > 0).then(|| runtime::clock::wall_ms().saturating_sub(last_backup_ms)),
         ..NodeStatusResponse::default()
     };
     match server.certificate.as_ref().and_then(Certificate::expiry_warning) {
@@ -46,7 +42,10 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
         status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());
-        status.problems.extend(backups.problem.map(|text| ProblemCode::BackupFailing.with(text)));
+        services.backups.describe(&mut status);
+        status.needs_backup = server.config().backup.warn_if_missing
+            && !tls::drill::is_active()
+            && services.metadata.local_view().and_then(|view| view.has_images_outside_caches()).unwrap_or(true);
         let checks = &services.checks;
         status.problems.extend(checks.separate_nodes.lock().iter().map(|text| ProblemCode::SplitBrain.with(text)));
         let unapplied = checks.settings_error.lock().clone();

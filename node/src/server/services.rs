@@ -69,6 +69,7 @@ impl Server {
             mirrors,
             contents: admin::local::contents::Cache::new(self.tasks.clone()),
             inventory: Default::default(),
+            backups: Default::default(),
             findings: admin::local::findings_index::Index::new(self.tasks.clone()),
             availability: Default::default(),
             checks: admin::local::service::ServiceChecks::new(self.config().setup_marker().exists()),
@@ -137,7 +138,7 @@ impl Server {
         self.tasks.spawn(TaskKind::Worker, "removal", Arc::clone(self).close_when_removed(services.metadata.clone()));
         self.phase.set(Phase::Member(Arc::clone(&services)));
         self.dns_server.start(&services, &self.tasks);
-        backup::start(self.config(), self.phase.clone(), Arc::clone(&self.backups), &self.tasks);
+        self.start_backups(&services);
         cluster_cert::start(&services, &self.dns_server, self.certificate.as_ref(), &self.tasks);
         // The configuration may have been reloaded while the services were starting.
         self.apply_limits();
@@ -145,6 +146,11 @@ impl Server {
         let node_http::Settings { connections_max, pushes_max, .. } = *self.limits.settings();
         tracing::info!(cluster = %identity.cluster, url, connections_max, pushes_max, "node started as a cluster member");
         Ok(())
+    }
+
+    fn start_backups(&self, services: &Services) {
+        let _entered = self.transfers.enter();
+        backup::start(self.config(), self.phase.clone(), self.limits.clone(), services, &self.tasks);
     }
 
     /// All front ends share one authorizer, and so its limits on logins.

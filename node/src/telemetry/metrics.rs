@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use admin::phase::PhaseCell;
 use node_http::Limits;
@@ -19,19 +18,6 @@ use super::names::{self, Metric};
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 
-/// The state of this node's scheduled backups, for metrics and `cluster-cli status`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BackupStatus {
-    /// `None` if scheduled backups are off.
-    pub(crate) interval: Option<Duration>,
-    /// Unix time of this member's newest backup, or 0 if there is none.
-    pub(crate) last_success_ms: u64,
-    /// Failed attempts since the process started.
-    pub(crate) failures: u64,
-    /// Describes the last attempt, if it failed.
-    pub(crate) problem: Option<String>,
-}
-
 /// The metrics of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics(Arc<Mutex<Registry>>);
@@ -45,13 +31,16 @@ impl Metrics {
         metrics
     }
 
-    pub(crate) fn observe_backups(&self, status: Arc<Mutex<BackupStatus>>) {
+    pub(crate) fn observe_backups(&self, phase: PhaseCell) {
         self.observe(move || {
-            let BackupStatus { last_success_ms, failures, interval, .. } = *status.lock();
+            let status = phase.get().services().map(|it| it.backups.status.lock().clone()).unwrap_or_default();
             vec![
-                (names::BACKUP_SUCCESS, (last_success_ms / 1_000).into()),
-                (names::BACKUP_FAILURES, failures.into()),
-                (names::BACKUP_INTERVAL, interval.unwrap_or_default().as_secs().into()),
+                (names::BACKUP_SUCCESS, (status.last_success_ms / 1_000).into()),
+                (names::BACKUP_FAILURES, status.failures.into()),
+                (names::BACKUP_INTERVAL, status.interval.unwrap_or_default().as_secs().into()),
+                (names::BACKUP_PENDING, status.pending_bytes.into()),
+                (names::BACKUP_SENT, status.sent_bytes.into()),
+                (names::BACKUP_REPAIRS, status.repaired_blobs.into()),
             ]
         });
     }

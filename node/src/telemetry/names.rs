@@ -198,9 +198,13 @@ metrics! {
     ROBOT_EXPIRY Gauge "longshore_robot_expiry_timestamp_seconds"
         "Expiry time of the 100 robots whose expiry is nearest to now, as a Unix timestamp, by robot";
     BACKUP_SUCCESS Gauge "longshore_backup_last_success_timestamp_seconds"
-        "Time of the last scheduled backup of this node, as a Unix timestamp; 0 before the first";
+        "Time of the newest complete backup of this node, as a Unix timestamp; 0 before the first";
     BACKUP_FAILURES Counter "longshore_backup_failures" "Scheduled backups that failed on this node";
     BACKUP_INTERVAL Gauge "longshore_backup_interval_seconds" "Time between scheduled backups; 0 when they are off";
+    BACKUP_PENDING Gauge "longshore_backup_pending_bytes" "Bytes of blobs that this node's newest backup may still lack";
+    BACKUP_SENT Counter "longshore_backup_sent_bytes" "Bytes of blobs that this node has stored in backups";
+    BACKUP_REPAIRS Counter "longshore_backup_repaired_blobs"
+        "Damaged or missing blobs that this node has written to the backup destination again";
     HTTP_PERMITS Gauge "longshore_http_places_taken"
         "Connection and request permits in use on the registry listener, by pool";
     HTTP_PERMITS_MAX Gauge "longshore_http_places" "Connection and request limits of the registry listener, by pool";

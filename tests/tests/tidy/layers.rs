@@ -41,6 +41,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("events", 5),
     ("remotes", 5),
     ("registry", 6),
+    ("backup", 6),
     ("auth", 7),
     ("cache", 7),
     ("gates", 7),

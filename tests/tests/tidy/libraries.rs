@@ -39,6 +39,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
             "blobs",
             "state",
             "consensus",
+            "backup",
             "events",
             "cluster-cli",
             "tests",

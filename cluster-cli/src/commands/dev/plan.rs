@@ -165,6 +165,7 @@ impl MemberPlan {
              [metrics]\nlisten = \"127.0.0.1:0\"\n\n[peer]\nlisten = \"{}\"\n{insecure}\n\
              [region]\nlocation = \"{}\"\n\n\
              [storage]\ndata = {data}\nblobs = {blobs}\nprefixes_max = \"0s\"\n\n[raft]\nprofile = \"{profile}\"\n\n\
+             [backup]\nwarn_if_missing = false\n\n\
              [import]\ndirectories = [\"/\"]\n\n\
              [shutdown]\nlame_duck = \"0s\"\nhandover_max = \"0s\"\n",
             self.registry_address(),
@@ -279,6 +280,9 @@ prefixes_max = \"0s\"
 
 [raft]
 profile = \"wan\"
+
+[backup]
+warn_if_missing = false
 
 [import]
 directories = [\"/\"]

@@ -207,7 +207,7 @@ fn json_has_coded_problems_and_the_existing_fields() {
 #[test]
 fn backups_appear_in_the_status_and_when_their_region_leaves() {
     let mut cluster = cluster();
-    let schedule = health::cluster::BackupSchedule { interval_ms: 3_600_000, last_ago_ms: Some(5_000) };
+    let schedule = health::cluster::BackupSchedule { interval_ms: 3_600_000, ..Default::default() };
     cluster.regions[0].nodes[0].status.as_mut().unwrap().backups = Some(schedule);
     assert!(render_page(&cluster, false, false).contains("backups: paris every"));
     assert!(health::backups::leave_warning(&cluster, "paris", None).is_some());

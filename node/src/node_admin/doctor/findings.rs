@@ -31,6 +31,7 @@ pub(super) enum Check {
     Clock,
     Certificate,
     Store,
+    Backup,
     Dns,
     Quorum,
     Token,

@@ -108,7 +108,7 @@ pub use driver::BucketConfig;
 use driver::{AdminClient, BucketClients, Driver, IntegrityClients, IntegrityMode, REQUEST_MAX};
 use errors::{is_normal_response, to_io_error, to_write_error};
 use file_body::MemoryBudget;
-pub use folder::{BucketFolder, FolderUpload};
+pub use folder::{BucketFolder, FolderEntry, FolderUpload};
 use interceptor::Interceptor;
 pub(crate) use multipart::{MultipartUpload, SavedUpload};
 use object::ObjectSource;

@@ -8,7 +8,7 @@ mod slices;
 
 pub(crate) use cache::ChunkHashCache;
 pub(crate) use checksums::{ChecksumTable, Checksums, GrowingChecksums, SLICE_BYTES, slice_index};
-pub(crate) use chunks::{ChunkHasher, HASH_BYTES, chunk_hash, chunk_range};
-pub use chunks::{ChunkHashes, chunk_count};
+pub(crate) use chunks::{ChunkHasher, HASH_BYTES, chunk_range};
+pub use chunks::{ChunkHashes, chunk_count, chunk_hash};
 pub(crate) use mismatches::Mismatches;
 pub use slices::{proof_bytes, prove_slice};

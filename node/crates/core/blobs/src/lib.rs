@@ -45,13 +45,13 @@ mod upload;
 mod writeback;
 
 pub use bucket::{
-    BucketConfig, BucketFolder, BucketReader, BucketReport, Capability, FolderUpload, check_bucket,
+    BucketConfig, BucketFolder, BucketReader, BucketReport, Capability, FolderEntry, FolderUpload, check_bucket,
     format as format_bucket, probe_bucket, storage_kind as bucket_storage_kind,
 };
 pub use disk::format::{FormatError, can_format, format, identify, make_prefixes, relabel, wipe};
-pub use disk::{Reserve, VolumeFault, VolumeProbe, Watermark};
+pub use disk::{Reserve, VolumeFault, VolumeProbe, Watermark, spare_inodes};
 pub use handle::Handle;
 pub use handle::watermark::{clear_watermark, find_bucket_user, newest_incarnation};
-pub use hash::{ChunkHashes, chunk_count, proof_bytes, prove_slice};
+pub use hash::{ChunkHashes, chunk_count, chunk_hash, proof_bytes, prove_slice};
 pub use migration::{Cutover, MigrationProgress, MigrationReport, StorageLocation, move_store};
 pub use store::{Config, OpenError};

@@ -52,7 +52,7 @@ use crate::reconcile::scrub::Scrubber;
 use crate::report::{Reporter, in_doubt};
 pub use crate::residency::ResidencyReport;
 use crate::residency::Sweeper;
-use crate::serve::{ServeState, presign, reader, server};
+use crate::serve::{ServeState, background, presign, reader, server};
 pub use crate::staged_copies::CopyOwner;
 use crate::watermark::WatermarkMonitor;
 use crate::{backfill, deletion_guard, reconcile, staged_copies};
@@ -283,6 +283,18 @@ impl Handle {
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, FetchError> {
         reader::read_for_job(&self.services.serve_state, digest, blob, range).await
+    }
+
+    /// Reads a few whole chunks for a backup, from the local replica or else from the nearest holder, at background
+    /// priority. Fails if strict residency keeps the blob out of this region.
+    #[boxed]
+    pub async fn read_in_background(
+        &self,
+        digest: Digest,
+        blob: rows::Blob,
+        range: ByteRange,
+    ) -> Result<bytes::Bytes, FetchError> {
+        background::read(&self.services.serve_state, digest, blob, range).await
     }
 
     /// True unless strict residency is known to permit the blob in this region.

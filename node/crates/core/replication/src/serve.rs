@@ -18,6 +18,7 @@ use crate::model::recent::RecentSet;
 
 use sketches::SketchSessions;
 
+pub(crate) mod background;
 mod direct;
 mod follower;
 pub(crate) mod presign;

@@ -6,6 +6,7 @@
 mod activity;
 mod audit;
 mod auth;
+mod backup;
 mod blocks;
 mod cluster;
 mod deployments;

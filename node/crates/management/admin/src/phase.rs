@@ -33,6 +33,8 @@ pub struct Services {
     pub imports: import::Handle,
     /// Push replication to other registries.
     pub mirrors: mirror::Handle,
+    /// The state of scheduled backups.
+    pub backups: crate::local::backups::Backups,
     /// Running and recent exports.
     pub exports: crate::local::export_activity::Exports,
     /// The scan workers that use this node.

@@ -263,13 +263,24 @@ pub struct Node {
     pub warnings: Vec<NodeProblem>,
     /// Null if the node takes no scheduled backups.
     pub backups: Option<BackupSchedule>,
+    /// The cluster has images outside its caches, and the node expects it to have a backup.
+    pub needs_backup: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
 pub struct BackupSchedule {
     pub interval_ms: u64,
-    /// The age of the node's newest backup.
+    /// The age of the node's newest complete backup.
     pub last_ago_ms: Option<u64>,
+    /// False if the backups hold only the metadata.
+    pub stores_blobs: bool,
+    /// How many backups the node keeps.
+    pub keep: Option<u64>,
+    /// The blobs that the newest backup may still lack.
+    pub pending_blobs: u64,
+    pub pending_bytes: u64,
+    /// The prefixes whose blobs strict residency keeps out of the backups.
+    pub left_out: Vec<String>,
 }
 
 impl Region {

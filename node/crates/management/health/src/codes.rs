@@ -191,6 +191,10 @@ problem_codes! {
         WatermarkStale = "watermark_stale": "The blob store's `WATERMARK` cannot be updated.",
             "The watermark cannot be updated" =>
                 "Let the node write WATERMARK, and expire its old versions in a bucket.";
+        BackupIncomplete = "backup_incomplete": "The first copy of the blobs into the node's backups has failed.",
+            "The backup lacks blobs" => "Check the destination's free space and permissions. The node retries by itself.";
+        BackupNotPruned = "backup_not_pruned": "Expired backups, or the blobs that only they need, were not deleted.",
+            "Old backups are kept" => "Allow deletions at the destination, or move away the file that cannot be read.";
         PausedAfterRestore = "paused_after_restore": "A restore or recovery paused a mirror or an import.",
             "A restore paused a mirror or an import" =>
                 "Check that the other registry has nothing newer, then resume it.";
@@ -315,6 +319,13 @@ problem_codes! {
         TwoRegions = "two_regions": "Warning: the cluster has two regions, so losing one of them can stop writes",
             "Writes need both regions" =>
                 "Add a third region. A witness is enough, and stores blobs only while a region is down.";
+        NoBackup = "no_backup": "Warning: the cluster has images, and no member takes backups",
+            "There is no backup" => "On a member's machine, repeat `cluster-cli init` or `join` with `--backup`.";
+        BackupOverdue = "backup_overdue": "Warning: no member has a complete backup from the last two intervals",
+            "There is no recent backup" => "`cluster-cli status` shows what is left to copy, and any failure.";
+        BackupLeavesOutBlobs = "backup_leaves_out_blobs":
+            "Warning: strict residency keeps the blobs of a prefix out of all backups",
+            "A prefix has no backup" => "Set up backups on a member inside its placement.";
         CheckingImages = "checking_images": "Warning: the search for images that cannot be pulled has not finished",
             "Checking images" => "No action is needed. Images may be added to the problems until it ends.";
     }

@@ -3,9 +3,9 @@
 //! `cluster-cli status`, the management API and the console all use this crate, so they agree on what is wrong.
 //!
 //! ```text
-//! backups                          wording for scheduled backups
 //! verdict, remedies                one sentence about the cluster; the next step for each problem
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
+//! backups                          the age and the gaps of scheduled backups
 //! remotes, fault_tolerance         wording for upstreams, imports and mirrors; which failures would stop writes
 //! links, pushes, rotation          broken links; what a client gets for a push; where DNS sends clients
 //! name                             combines the nodes' checks of the registry's DNS name

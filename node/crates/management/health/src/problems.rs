@@ -8,7 +8,7 @@ use crate::codes::ProblemCode as Code;
 use crate::fault_tolerance::FaultTolerance;
 use crate::links::broken_links;
 use crate::name::{self, NameCheck, Outcome};
-use crate::units;
+use crate::{backups, units};
 
 /// Under-replicated blobs are reported once any region lags by this much.
 const UNDER_REPLICATED_LAG_MS_MIN: u64 = 2000;
@@ -107,6 +107,9 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     if cluster.is_checking_images() {
         warnings.push(Problem::new(Code::CheckingImages, "still checking which images can be pulled"));
     }
+    let have_all_answered = cluster.members().filter_map(|entry| entry.member).all(Member::is_reachable);
+    let backups = backups::warnings(cluster.reachable_nodes(), have_all_answered);
+    warnings.extend(backups.into_iter().map(|(code, message)| Problem::new(code, message)));
     warnings.extend((cluster.regions.len() == 2).then(|| two_regions_warning(cluster)));
     warnings
 }

@@ -2,7 +2,7 @@
 
 use itertools::Itertools as _;
 use proto::admin::{
-    ClusterStatusResponse, MemberStatus, NodeStatusResponse, Phase as WirePhase, RegionMember,
+    BackupStatus, ClusterStatusResponse, MemberStatus, NodeStatusResponse, Phase as WirePhase, RegionMember,
     RegionState as WireState, RegionStatus,
 };
 
@@ -118,6 +118,13 @@ fn region_from_wire(cluster: &ClusterStatusResponse, region: &RegionStatus) -> R
     }
 }
 
+/// A node of an earlier release sends no `status`, and backs up only the metadata.
+fn schedule_from_wire(interval_ms: u64, last_ago_ms: Option<u64>, status: Option<BackupStatus>) -> BackupSchedule {
+    let BackupStatus { stores_blobs, keep, pending_blobs, pending_bytes, left_out } = status.unwrap_or_default();
+    let keep = (keep > 0).then_some(keep);
+    BackupSchedule { interval_ms, last_ago_ms, stores_blobs, keep, pending_blobs, pending_bytes, left_out }
+}
+
 pub fn node_from_wire(response: NodeStatusResponse) -> Node {
     let phase = match response.phase() {
         WirePhase::Unjoined => Phase::Unjoined,
@@ -135,6 +142,8 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         scan_workers: _,
         backup_interval_ms,
         last_backup_ago_ms,
+        backups,
+        needs_backup,
         phase: _, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
         profile, leader, is_leader, quorum_heard, term, applied, committed, format_level, state_hash,
         state_hash_index, store_open, disk_total_bytes, disk_free_bytes, disk_reserve_bytes, fetches,
@@ -150,6 +159,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         read_wait_ms: timing.read_wait_ms,
         failover_wait_ms: timing.failover_wait_ms,
     });
+    let backups = backup_interval_ms.map(|interval_ms| schedule_from_wire(interval_ms, last_backup_ago_ms, backups));
     #[rustfmt::skip]
     let node = Node {
         phase, node, region, cluster, version, process_id, uptime_ms, registry_url, peer_address, insecure,
@@ -162,7 +172,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         member, zone: non_empty(zone),
         clock_offset_ms, unreachable_nodes, broken_links, dns_name, name_report,
         dns_exclusions: dns_exclusions.into_iter().collect(),
-        backups: backup_interval_ms.map(|interval_ms| BackupSchedule { interval_ms, last_ago_ms: last_backup_ago_ms }),
+        backups, needs_backup,
     };
     node
 }

@@ -33,7 +33,8 @@ const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
 const REPORT_TTL: Duration = Duration::from_secs(10);
 
 impl Reserve {
-    fn bytes_for(self, total: u64) -> u64 {
+    /// The reserve of a disk of `total` bytes.
+    pub fn bytes_for(self, total: u64) -> u64 {
         match self {
             Reserve::Default => {
                 (total / 100 * RESERVE_PERCENT).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX).min(total / 2)
@@ -44,7 +45,7 @@ impl Reserve {
 }
 
 /// The inodes that blobs may still use. A file system that creates inodes on demand reports a total of 0.
-pub(super) fn spare_inodes(total: u64, free: u64) -> u64 {
+pub fn spare_inodes(total: u64, free: u64) -> u64 {
     if total == 0 {
         return u64::MAX;
     }

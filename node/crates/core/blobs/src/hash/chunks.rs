@@ -25,7 +25,7 @@ pub(crate) fn chunk_range(size: u64, index: u64) -> std::ops::Range<u64> {
 }
 
 /// The hash of a chunk of a blob that has several. `bytes` must be neither empty nor longer than a chunk.
-pub(crate) fn chunk_hash(index: u64, bytes: &[u8]) -> [u8; HASH_BYTES] {
+pub fn chunk_hash(index: u64, bytes: &[u8]) -> [u8; HASH_BYTES] {
     Hasher::new().set_input_offset(index * CHUNK).update(bytes).finalize_non_root()
 }
 

@@ -15,6 +15,7 @@ use link::{CallKind, Priority};
 use state::rows;
 
 use super::ServeState;
+use crate::fetch::inflight::FetchPath;
 use crate::fetch::siblings::{self, Choice, Purpose, Source};
 use crate::model::config::CHUNK_BYTES;
 use crate::model::error::FetchError;
@@ -35,7 +36,7 @@ impl DirectReader {
         blob: &rows::Blob,
         range: ByteRange,
     ) -> Result<Box<Self>, FetchError> {
-        let holders = Holders { shared: shared.clone(), digest, blob: blob.clone(), hashes: Arc::default() };
+        let holders = Holders::new(shared, digest, blob.clone(), Priority::Urgent);
         let opened = shared.context.blobs.read_remote(digest, blob.size, blob.root, range, Box::new(holders)).await;
         let reader = opened.map_err(|error| FetchError::Local { digest, detail: error.to_string() })?;
         Ok(Box::new(DirectReader { reader, retries: Failover::default() }))
@@ -91,7 +92,7 @@ pub(super) async fn read_slice(
     {
         return None;
     }
-    let holders = Holders { shared: shared.clone(), digest, blob: blob.clone(), hashes: Arc::default() };
+    let holders = Holders::new(shared, digest, blob.clone(), Priority::Urgent);
     let source = holders.choose(&Failover::default()).await.filter(|source| !source.path.is_within_region())?;
     let mut running = shared.fetcher.peers.track_transfer(source.node);
     let reading = async {
@@ -104,12 +105,18 @@ pub(super) async fn read_slice(
     reading.await.inspect_err(|error| shared.fetcher.peers.record_failure(source.node, &digest, error)).ok()
 }
 
+/// The holders of a blob, for requests that yield to clients and obey the bandwidth limit.
+pub(super) fn background_source(shared: &Arc<ServeState>, digest: Digest, blob: rows::Blob) -> Box<dyn RemoteSource> {
+    Box::new(Holders::new(shared, digest, blob, Priority::Background))
+}
+
 /// The holders of one blob, as a source of chunks.
 #[derive(Clone)]
 struct Holders {
     shared: Arc<ServeState>,
     digest: Digest,
     blob: rows::Blob,
+    priority: Priority,
     /// Set by the first request.
     hashes: Arc<OnceLock<ChunkHashes>>,
 }
@@ -133,11 +140,17 @@ impl RemoteSource for Holders {
 }
 
 impl Holders {
+    fn new(shared: &Arc<ServeState>, digest: Digest, blob: rows::Blob, priority: Priority) -> Holders {
+        Holders { shared: shared.clone(), digest, blob, priority, hashes: Arc::default() }
+    }
+
     /// The best source that has not failed, if any.
     async fn choose(&self, failover: &Failover) -> Option<Source> {
         let fetcher = &self.shared.fetcher;
         let (info, _) = self.shared.health.blob_info(&self.digest).ok()?;
         if let Choice::Sibling(source) = siblings::choose(fetcher, self.digest, &info, failover, Purpose::Direct).await
+            // A sibling without a replica would read from another region as if a client waited.
+            && (self.priority == Priority::Urgent || source.path == FetchPath::SiblingReplica)
         {
             return Some(source);
         }
@@ -160,14 +173,17 @@ impl Holders {
         ByteRange { start, end }: ByteRange,
         slice: Option<ByteRange>,
     ) -> Result<RemoteRead, SourceError> {
-        let Holders { shared, digest, blob, hashes } = self;
+        let Holders { shared, digest, blob, priority, hashes } = self;
+        if *priority == Priority::Background && !source.path.is_within_region() {
+            tokio::time::sleep_until(shared.fetcher.rate_limiter.reserve(end - start)).await;
+        }
         let blobs = &shared.context.blobs;
         let known = hashes.get().cloned().or_else(|| blobs.cached_chunk_hashes(blob.size, &blob.root));
         let with_hashes = known.is_none() && blob.size > CHUNK_BYTES;
         let sibling = source.sibling_read(&shared.fetcher, Purpose::Direct);
         let request = ReadRequest { digest: *digest, start, end, with_hashes, relay: false, sibling, slice };
         let transfer =
-            network::route(&shared.context, source.node, &[*digest], CallKind::DirectRead, Priority::Urgent).await?;
+            network::route(&shared.context, source.node, &[*digest], CallKind::DirectRead, *priority).await?;
         let read = network::read(&shared.context, transfer, request, blob.size).await?;
         let verified = known.or_else(|| {
             let raw = if with_hashes { read.hashes.clone() } else { Bytes::copy_from_slice(blob.root.as_bytes()) };

@@ -1,5 +1,6 @@
 //! Admin operations that delete repositories, images and tags, and that list, restore and purge the trash.
 
+mod backups;
 mod gated;
 mod listing;
 mod request;
@@ -95,6 +96,7 @@ impl Mutation<TrashOperation> for TrashRequest {
         let origin = Origin { is_forced: self.is_forced, ..write.origin() };
         let done = commit(write.services(), origin, &target, confine(write, change)?).await;
         let mut done = done.map_err(|error| write.explain_denial(&target.repository, needed, error))?;
+        mention_backups(write.services(), &mut done).await;
         let change = &mut plan.change;
         // Clients of these operations read the warnings in the summary.
         done.summary.extend(change.warnings.drain(..).map(|warning| format!(" Afterwards, {warning}.")));
@@ -213,7 +215,20 @@ async fn commit(services: &Services, origin: Origin, target: &Target, change: Tr
 #[boxed]
 pub async fn show_operation(context: &Context, request: ShowTrashOperationRequest) -> OperationResult {
     let view = context.services().metadata.view(ReadConsistency::Linearizable, None).await?;
-    operation(&view, context.visibility(), &parse_repository(&request.repository)?, request.revision)
+    let mut shown = operation(&view, context.visibility(), &parse_repository(&request.repository)?, request.revision)?;
+    drop(view);
+    mention_backups(context.services(), &mut shown).await;
+    Ok(shown)
+}
+
+/// A purge does not reach into backups, so its result says how long they keep what it has removed.
+async fn mention_backups(services: &Services, operation: &mut TrashOperation) {
+    if operation.action == TrashAction::Purge.to_string()
+        && operation.state != "failed"
+        && let Some(sentence) = backups::describe_retention(services).await
+    {
+        operation.summary += &format!(" {sentence}");
+    }
 }
 
 /// The progress or result of an operation that continued in the background.

@@ -65,7 +65,7 @@ fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &A
             @if let Some(loss) = loss { (blob_outcome(loss)) }
             @if status.regions.len() == 1 {
                 (ui::notice(Tone::WARNING, "Tags and settings would be lost", "This is the only region.",
-                    "Add regions, or keep a copy from `cluster-cli backup` elsewhere."))
+                    "Add regions, and keep backups on another machine."))
             } @else if risk.writes_would_continue {
                 (ui::notice(Tone::GOOD, "The cluster would keep its quorum", "The other regions are a majority.", ""))
             } @else {

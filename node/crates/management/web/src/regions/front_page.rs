@@ -24,6 +24,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         @if !progress.is_empty() { (ui::panel(html! { @for bar in progress { (bar) } })) }
         (table(&status, &risks, &local))
         (members::fault_tolerance(&status))
+        (backups(&status))
         (leases::card(&status))
         (findings::warnings(&status, None))
     };
@@ -39,6 +40,23 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let heading = html! { span.verdict.(tone.class) { (tone.icon()) span { (verdict) } } };
     let page = Page::new(Nav::Regions, "Regions", body).heading(heading).subtitle(subtitle(&status));
     Ok(Page { has_outage_notice: false, ..page.actions(html! { (name::button(&status)) (add::button(&request)) }) })
+}
+
+/// Only the role `view` sees the nodes.
+fn backups(status: &Status) -> Html {
+    let members = status.regions.iter().flat_map(|region| region.nodes.iter().flatten());
+    let nodes = Vec::from_iter(members.filter_map(|member| member.status.as_ref()));
+    let schedules = Vec::from_iter(nodes.iter().filter_map(|node| Some((&node.member, node.backups.as_ref()?))));
+    if schedules.is_empty() {
+        return html! {};
+    }
+    let newest = health::backups::describe_newest(nodes.iter().copied());
+    let newest = newest.unwrap_or_else(|| "no backup is complete yet".to_owned());
+    let rows = html! {
+        @for (member, schedule) in schedules { tr { td { (member) } td { (health::backups::describe(schedule)) } } }
+    };
+    let body = html! { p { (ui::sentence(&newest)) } (ui::table("Backups", &["Member", "Schedule"], rows)) };
+    ui::card("Backups", body)
 }
 
 fn tone(status: &Status) -> Tone {

@@ -301,11 +301,11 @@ fn late_part_with_other_bytes_is_detected_even_after_a_restart() {
 fn late_part_does_not_fail_a_backup() {
     let fixture = Fixture::start(Fault::LatePart);
     let folder = BucketFolder::connect(&fixture.config).unwrap();
-    let mut upload = folder.start_upload("backup").unwrap();
-    for part in ["first part", "second part"] {
-        folder.put_part(&mut upload, part.into()).unwrap();
+    let upload = folder.start_upload("backup").unwrap();
+    for (number, part) in ["first part", "second part"].into_iter().enumerate() {
+        folder.put_part(&upload, number, part.into()).unwrap();
     }
-    folder.complete_upload(upload).unwrap();
+    folder.complete_upload(&upload).unwrap();
     assert_eq!(fixture.server.lock().object.as_deref(), Some(&b"first partsecond part"[..]));
 }
 

@@ -4,29 +4,26 @@ use std::fmt;
 
 use domain::{ClusterId, MemberName, calendar};
 
-/// Follows the name of a backup that is incomplete or not verified yet.
-const PARTIAL_SUFFIX: &str = ".part";
-
 /// The backups that one node writes and rotates. A restored or recovered cluster has a new incarnation, so it cannot
 /// rotate out the history that it lost.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Series {
-    pub(super) cluster: ClusterId,
-    pub(super) incarnation: u32,
-    pub(super) member: MemberName,
+pub struct Series {
+    pub cluster: ClusterId,
+    pub incarnation: u32,
+    pub member: MemberName,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct BackupName {
-    pub(super) series: Series,
+pub struct BackupName {
+    pub series: Series,
     /// Orders the backups of a series, whatever the clock did.
-    pub(super) sequence: u64,
-    pub(super) unix_seconds: u64,
+    pub sequence: u64,
+    pub unix_seconds: u64,
 }
 
 impl BackupName {
     /// Accepts only the exact form that `Display` writes.
-    fn parse(text: &str) -> Option<BackupName> {
+    pub(crate) fn parse(text: &str) -> Option<BackupName> {
         let fields: Vec<&str> = text.strip_prefix("longshore-")?.strip_suffix(".backup")?.rsplitn(5, '-').collect();
         let [sequence, incarnation, cluster, time, member] = fields[..] else { return None };
         let (year, month, day_and_hour) = (time.get(..4)?, time.get(4..6)?, time.get(6..11)?);
@@ -42,10 +39,6 @@ impl BackupName {
         };
         (name.to_string() == text).then_some(name)
     }
-
-    pub(super) fn partial(&self) -> String {
-        format!("{self}{PARTIAL_SUFFIX}")
-    }
 }
 
 impl fmt::Display for BackupName {
@@ -54,21 +47,6 @@ impl fmt::Display for BackupName {
         let time = calendar::format_utc(self.unix_seconds.saturating_mul(1000));
         let time = time.replace(['-', ':'], "").replace(' ', "T");
         write!(f, "longshore-{member}-{time}Z-{cluster}-{incarnation}-{:06}.backup", self.sequence)
-    }
-}
-
-/// A file or object that a scheduled backup created.
-#[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) name: BackupName,
-    pub(super) is_partial: bool,
-}
-
-impl Entry {
-    /// `None` for a foreign file.
-    pub(super) fn parse(file_name: &str) -> Option<Entry> {
-        let stem = file_name.strip_suffix(PARTIAL_SUFFIX);
-        Some(Entry { name: BackupName::parse(stem.unwrap_or(file_name))?, is_partial: stem.is_some() })
     }
 }
 
@@ -88,7 +66,7 @@ mod tests {
     #[test]
     fn similar_names_are_foreign() {
         for (from, to) in [(".backup", ".backup.gz"), ("000042", "42"), ("0115", "1315"), ("70", "é"), ("long", "")] {
-            assert!(Entry::parse(&NAME.replace(from, to)).is_none(), "{to}");
+            assert!(BackupName::parse(&NAME.replace(from, to)).is_none(), "{to}");
         }
     }
 }
