@@ -8,12 +8,12 @@ mod tables;
 mod values;
 
 pub(crate) use blocks::{
-    badge, card, card_with, chip, disclosure, empty, facts, meter, non_empty, notice, panel, public_badge, stat, stats,
-    unapplied, warnings,
+    badge, block_badge, card, card_with, chip, disclosure, empty, facts, meter, non_empty, notice, panel, public_badge,
+    stat, stats, unapplied, warnings, without_green,
 };
 pub(crate) use controls::{button, command, copyable, danger_button, pager, primary_button, search, tabs};
 pub(crate) use icons::{Icon, Tone, icon};
-pub(crate) use links::{NamespaceTab, image_url, repository_url, shell, url};
+pub(crate) use links::{NamespaceTab, block_url, image_url, pulls_url, repository_url, shell, url};
 pub(crate) use tables::{table, table_or};
 pub(crate) use values::{
     ago, code, count, digest, duration, format_count, format_duration, format_size, none, plural, prose, sentence,

@@ -3,6 +3,7 @@
 use admin::types::values::Actions;
 use admin::types::{TagChange, TagHistoryRequest};
 use api::resources::inventory;
+use health::images::block_label;
 use maud::{Html, html};
 
 use super::parts::{self, PAGE_SIZE};
@@ -46,22 +47,25 @@ fn table(request: &PageRequest, repository: &str, tag: &str, current: Option<&Ta
         @for change in moves {
             @let revision = change.revision.to_string();
             @let actor = domain::actor::label(&change.actor, &change.actor_type);
+            @let is_usable = block_label(&change.blocked, change.partly_blocked).is_none();
+            @let badge = ui::block_badge(&change.blocked, change.partly_blocked);
+            @let is_other_image = current.is_some_and(|now| now.digest != change.digest);
             tr id={ "move-" (revision) } {
                 td {
                     @if change.digest.is_empty() {
                         span.muted { "Tag deleted" }
                     } @else if change.stored {
-                        (parts::digest_link(repository, &change.digest))
+                        (parts::digest_link(repository, &change.digest)) " " (badge)
                     } @else {
-                        (ui::digest(&change.digest)) span.sub { "Image deleted" }
+                        (ui::digest(&change.digest)) " " (badge) span.sub { "Image deleted" }
                     }
                 }
                 td { (ui::ago(change.at_ms)) " " span.muted { (parts::author(&actor, &change.region)) } }
                 td { (revision) }
                 td {
                     @if current == Some(change) {
-                        (ui::badge(Tone::GOOD, "Current"))
-                    } @else if can_push && change.stored && current.is_some_and(|now| now.digest != change.digest) {
+                        (ui::badge(if is_usable { Tone::GOOD } else { Tone::NEUTRAL }, "Current"))
+                    } @else if can_push && change.stored && is_other_image && is_usable {
                         @let params = [("repository", repository), ("tag", tag), ("to", &revision)];
                         (ui::button("Roll back", &ui::url("/console/tag/rollback", &params)))
                     }

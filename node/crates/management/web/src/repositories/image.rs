@@ -1,5 +1,6 @@
 //! The Image page: how to pull an image, where it is complete, and what it consists of.
 
+mod block;
 mod contents;
 mod inside;
 pub(super) mod manifest;
@@ -10,7 +11,7 @@ mod verdict;
 use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
-use health::images::{ImageState, describe_deployments, image_name};
+use health::images::{ImageState, block_label, describe_deployments, image_name};
 use maud::{Html, html};
 
 use super::{history, parts, retag, tag_list, trashed};
@@ -41,40 +42,28 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         verdict::card(&request, repository, &image.digest),
         scan::card(&request, repository, &image.digest, may_pull),
     );
+    let is_blocked = block_label(&image.blocked, image.partly_blocked).is_some();
     let pull = |reference| ui::command(&pull_command(&request.origin, repository, reference, &image.kind));
     let body = html! {
+        (block::notice(&request, &shown, &image))
         (notices(&request, &shown, ImageState::from_code(&image.availability)))
-        (pull(reference))
+        @if !is_blocked { (pull(reference)) }
         (figures(&shown, &image))
-        (replicas::card(&request, &shown.regions))
+        (replicas::card(&request, &shown.regions, is_blocked))
         div.columns.with-aside {
             div.stack {
                 (verdict) (scan) (inside_cards)
                 (contents::platforms(&shown)) (contents::attachments(&shown, may_pull)) (history)
             }
             div.stack.aside {
-                (details(&shown, &image, retention, is_tag.then(|| pull(&image.digest))))
+                (details(&shown, &image, retention, (is_tag && !is_blocked).then(|| pull(&image.digest))))
                 @if let Some(contents) = &shown.contents { (inside::labels(contents)) }
                 (contents::annotations(&shown.annotations))
             }
         }
     };
-    let actions = html! {
-        (retag::button(&request, repository, reference))
-        @if may_pull {
-            (contents::sbom_buttons(&shown, &image.digest))
-            @let params = [("repository", repository), ("reference", &image.digest)];
-            (ui::button("View manifest", &ui::url(manifest::PATH, &params)))
-        }
-        @if parts::is_allowed(&request, repository, Actions::DELETE) {
-            @if is_tag {
-                @let params = [("repository", repository), ("tag", reference)];
-                (ui::button("Delete tag", &ui::url("/console/tag/delete", &params)))
-            }
-            @let params = [("repository", repository), ("digest", &image.digest)];
-            (ui::danger_button("Delete image", &ui::url("/console/image/delete", &params)))
-        }
-    };
+    let body = if is_blocked { ui::without_green(body) } else { body };
+    let actions = actions(&request, &shown, &image, may_pull);
     let (separator, label) = if is_tag { (':', reference) } else { ('@', ui::short_digest(reference)) };
     let page = Page::new(Nav::Repositories, format!("{repository}{separator}{label}"), body).actions(actions);
     let description = shown.annotations.iter().find(|entry| entry.name == "org.opencontainers.image.description");
@@ -84,6 +73,32 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     };
     let subtitle = ui::non_empty(subtitle);
     Ok(parts::within_repository(Page { subtitle, ..page }, repository, label))
+}
+
+fn actions(request: &PageRequest, shown: &ShowImageResponse, image: &ImageSummary, may_pull: bool) -> Html {
+    let repository = shown.repository.as_str();
+    let reference = request.get("reference");
+    let name = image_name(repository, &image.digest);
+    html! {
+        @if block_label(&image.blocked, image.partly_blocked).is_none() {
+            (retag::button(request, repository, reference))
+        }
+        @if may_pull && image.blocked.is_empty() {
+            (contents::sbom_buttons(shown, &image.digest))
+            @let params = [("repository", repository), ("reference", &image.digest)];
+            (ui::button("View manifest", &ui::url(manifest::PATH, &params)))
+        }
+        @if request.api.may_read_namespace(repository) { (ui::button("Who pulled it", &ui::pulls_url(&name))) }
+        (block::button(request, shown, image))
+        @if parts::is_allowed(request, repository, Actions::DELETE) {
+            @if shown.tagged.is_some() {
+                @let params = [("repository", repository), ("tag", reference)];
+                (ui::button("Delete tag", &ui::url("/console/tag/delete", &params)))
+            }
+            @let params = [("repository", repository), ("digest", &image.digest)];
+            (ui::danger_button("Delete image", &ui::url("/console/image/delete", &params)))
+        }
+    }
 }
 
 /// Uses the client that can pull this kind of content.
@@ -158,8 +173,8 @@ fn details(shown: &ShowImageResponse, image: &ImageSummary, retention: Html, pul
     };
     let mut facts = vec![("Tags", tags)];
     facts.extend(ui::non_empty(retention).map(|retention| ("Retention", retention)));
-    for (label, text) in [("Blocked", shown.blocked.clone()), ("Deployed at", describe_deployments(&shown.deployed))] {
-        facts.extend((!text.is_empty()).then(|| (label, html! { (ui::text(&text)) })));
+    if !shown.deployed.is_empty() {
+        facts.push(("Deployed at", ui::text(&describe_deployments(&shown.deployed))));
     }
     facts.extend(shown.contents.iter().flat_map(|contents| &contents.build).flat_map(inside::build_facts));
     facts.extend([("Type", kind), ("Digest", ui::copyable("digest", &image.digest))]);

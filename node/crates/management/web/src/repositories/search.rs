@@ -45,7 +45,7 @@ fn row(request: &PageRequest, item: &SearchResult) -> Html {
     };
     let note = html! {
         @if digest.is_empty() { (ui::plural(item.repository_tags, "tag", "tags")) } @else { (ui::digest(digest)) }
-        " " (ui::public_badge(request, repository))
+        " " (ui::block_badge(&item.blocked, item.partly_blocked)) " " (ui::public_badge(request, repository))
     };
     html! {
         tr {

@@ -4,7 +4,7 @@ use admin::types::values::Actions;
 use admin::types::{ImageSummary, ListImagesRequest, ListTagsRequest, PushInfo, TagSummary};
 use api::resources::inventory::{self, TagInput};
 use api::resources::scan::report::{Overviews, overviews};
-use health::images::ImageState;
+use health::images::{ImageState, block_label, summarize_deployments};
 use maud::{Html, html};
 
 use super::findings;
@@ -73,7 +73,8 @@ fn folding_link(request: &PageRequest, folded: u64) -> Html {
 
 fn tag_row(repository: &str, tag: &TagSummary, scans: &Overviews, may_delete: bool) -> Html {
     let Some(image) = &tag.image else { return html! {} };
-    let entry = parts::entry(Icon::TAG, &tag.name, &ui::image_url(repository, &tag.name), ui::digest(&image.digest));
+    let note = html! { (ui::digest(&image.digest)) (marks(image)) };
+    let entry = parts::entry(Icon::TAG, &tag.name, &ui::image_url(repository, &tag.name), note);
     html! {
         tr {
             td { div.entry {
@@ -127,6 +128,7 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
             @let note = html! {
                 @if image.tags.is_empty() { "Untagged" } @else { (image.tags.join(", ")) }
                 @if image.has_more_tags { " and more" }
+                (marks(image))
             };
             @let href = ui::image_url(repository, &image.digest);
             tr {
@@ -139,8 +141,20 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
     Ok(html! { (ui::table("Manifests", &headings, rows)) (ui::pager(request, "after", images.next.as_deref())) })
 }
 
+/// Says that an image is blocked, and where it runs.
+fn marks(image: &ImageSummary) -> Html {
+    let marks = html! {
+        (ui::block_badge(&image.blocked, image.partly_blocked))
+        @if let Some(text) = summarize_deployments(&image.deployed) {
+            (ui::chip(ui::sentence(&text).trim_end_matches('.')))
+        }
+    };
+    html! { @if let Some(marks) = ui::non_empty(marks) { span.row.marks { (marks) } } }
+}
+
 fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo>) -> Html {
-    html! {
+    let is_blocked = block_label(&image.blocked, image.partly_blocked).is_some();
+    let cells = html! {
         td { div.row {
             @for platform in image.platforms.iter().take(PLATFORMS_SHOWN) { (ui::chip(platform)) }
             @if image.platforms.len() > PLATFORMS_SHOWN { span.sub { "and more" } }
@@ -156,7 +170,7 @@ fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo
                 (ui::badge(Tone::BUSY, "Incomplete"))
                 span.sub { "in " (image.incomplete_regions.join(", ")) }
             } @else if image.bytes.is_some() {
-                (ui::badge(Tone::GOOD, "Complete"))
+                (ui::badge(Tone::GOOD, if is_blocked { "Stored" } else { "Complete" }))
             } @else {
                 span.sub { "See the image" }
             }
@@ -164,5 +178,6 @@ fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo
         td { (image.bytes.map_or_else(ui::none, ui::size)) }
         td { (ui::count(image.pulls.unwrap_or_default().pulls)) }
         td { (parts::pushed(pushed)) }
-    }
+    };
+    if is_blocked { ui::without_green(cells) } else { cells }
 }

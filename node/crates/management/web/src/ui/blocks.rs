@@ -12,6 +12,20 @@ pub(crate) fn badge(tone: Tone, word: &str) -> Html {
     html! { span.badge.(tone.class) { (tone.icon()) (text(word)) } }
 }
 
+/// Marks a blocked image, from its fields `blocked` and `partly_blocked`. Empty for any other.
+pub(crate) fn block_badge(reason: &str, is_partial: bool) -> Html {
+    html! { @if let Some(label) = health::images::block_label(reason, is_partial) { (badge(Tone::BAD, label)) } }
+}
+
+/// Makes every good badge and meter neutral, so that nothing about a blocked image looks like an approval. In escaped
+/// markup, every `<` starts a tag.
+pub(crate) fn without_green(markup: Html) -> Html {
+    let badge = |tone: Tone| format!("<span class=\"badge {}\">{}", tone.class, tone.icon().into_string());
+    let meter = |tone: Tone| format!("<progress class=\"meter {}\"", tone.class);
+    let text = markup.into_string().replace(&badge(Tone::GOOD), &badge(Tone::NEUTRAL));
+    Html::from_already_escaped(text.replace(&meter(Tone::GOOD), &meter(Tone::NEUTRAL)))
+}
+
 /// Marks a repository or prefix that is readable without a login. Empty for any other.
 pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Html {
     html! {
@@ -113,4 +127,15 @@ pub(crate) fn warnings<T>(change: &api::Change<T>) -> Html {
 
 pub(crate) fn non_empty(markup: Html) -> Option<Html> {
     Some(markup.into_string()).filter(|text| !text.is_empty()).map(Html::from_already_escaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_good_badges_and_meters_become_neutral() {
+        let markup = |tone| html! { (badge(tone, "a")) (meter(tone, "b", 1, 1)) (badge(Tone::BAD, "badge good")) };
+        assert_eq!(without_green(markup(Tone::GOOD)).into_string(), markup(Tone::NEUTRAL).into_string());
+    }
 }

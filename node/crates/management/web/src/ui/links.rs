@@ -17,6 +17,14 @@ pub(crate) fn image_url(repository: &str, reference: &str) -> String {
     url("/console/image", &[("repository", repository), ("reference", reference)])
 }
 
+pub(crate) fn block_url(digest: &str) -> String {
+    url("/console/admin/block", &[("digest", digest)])
+}
+
+pub(crate) fn pulls_url(image: &str) -> String {
+    url("/console/pulls", &[("image", image)])
+}
+
 /// A tab of a namespace's page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NamespaceTab {

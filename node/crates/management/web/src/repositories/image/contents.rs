@@ -78,10 +78,14 @@ fn platform(shown: &ShowImageResponse, manifest: &ImageManifest, is_open: bool, 
         details data-key=(name) open[is_open] {
             summary {
                 strong { (shortened(name)) }
+                (ui::block_badge(&manifest.blocked, manifest.partly_blocked))
                 @if manifest.missing { (ui::badge(Tone::WARNING, "Missing")) } @else {
                     span.muted { (ui::plural(manifest.layers.len() as u64, "layer", "layers")) }
                     (ui::size(manifest.bytes))
                 }
+            }
+            @if is_child && manifest.blocked != shown.blocked && !manifest.blocked.is_empty() {
+                p.small { "Reason for the block: " (ui::text(&manifest.blocked)) }
             }
             ol.layers aria-label={ "Layers of " (name) } {
                 @for layer in manifest.layers.iter().take(layers_max) {

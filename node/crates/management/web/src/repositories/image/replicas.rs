@@ -7,20 +7,22 @@ use maud::{Html, html};
 
 use crate::{PageRequest, Tone, outage, ui};
 
-pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Html {
+pub(super) fn card(request: &PageRequest, regions: &[ImageRegion], is_blocked: bool) -> Html {
     let outages = status::summary(&request.api).map(|summary| summary.unreachable).unwrap_or_default();
     let tiles = html! {
         ul.replicas {
             @for region in regions {
-                (tile(region, outages.iter().find(|(name, _)| *name == region.region).map(|(_, outage)| outage)))
+                @let outage = outages.iter().find(|(name, _)| *name == region.region).map(|(_, outage)| outage);
+                (tile(region, outage, is_blocked))
             }
         }
     };
     ui::card("Regions", tiles)
 }
 
-fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Html {
+fn tile(region: &ImageRegion, outage: Option<&Outage>, is_blocked: bool) -> Html {
     let (tone, state, explanation) = match region.state.as_str() {
+        "complete" if is_blocked => (Tone::GOOD, "Stored", ""),
         "complete" => (Tone::GOOD, "Complete", ""),
         "partial" => (Tone::NEUTRAL, "Partly cached", "It has everything that was fetched."),
         "missing_layers" => (Tone::NEUTRAL, "Missing layers", "It has everything that is in the repository."),
@@ -29,6 +31,7 @@ fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Html {
         "not_placed" => (Tone::NEUTRAL, "Not stored here", "The policy places this repository in other regions."),
         "lost" => (Tone::BAD, "Unavailable", "No region has the rest. Push the image again."),
         _ if outage.is_some() => (Tone::WARNING, "Incomplete", ""),
+        _ if is_blocked => (Tone::BUSY, "Replicating", ""),
         _ => (Tone::BUSY, "Replicating", "Pulls fetch the rest from other regions."),
     };
     let total = region.held_bytes + region.remaining_bytes;

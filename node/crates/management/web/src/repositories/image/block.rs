@@ -1,0 +1,56 @@
+//! The notice on a blocked image, and the buttons that block and unblock an image.
+
+use admin::types::{ImageSummary, ShowImageResponse};
+use health::images::{describe_deployments, image_name};
+use maud::{Html, html};
+
+use crate::{PageRequest, Tone, ui};
+
+/// Empty unless the image, or one that it lists, is blocked.
+pub(super) fn notice(request: &PageRequest, shown: &ShowImageResponse, image: &ImageSummary) -> Html {
+    let is_blocked = !image.blocked.is_empty();
+    if !is_blocked && !image.partly_blocked {
+        return html! {};
+    }
+    html! {
+        div.notice.(Tone::BAD.class) #blocked {
+            (Tone::BAD.icon())
+            div {
+                @if is_blocked {
+                    p.strong { "This image is blocked" }
+                    p { "Reason: " (ui::text(&image.blocked)) }
+                    p {
+                        "Clients cannot pull or push it. "
+                        @if shown.blocked_by != image.digest {
+                            "The block names " (ui::digest(&shown.blocked_by)) ", which is an index or a layer of it. "
+                        }
+                        @if request.can_view() { a href=(ui::block_url(&shown.blocked_by)) { "Show the block" } }
+                    }
+                } @else {
+                    p.strong { "Part of this image is blocked" }
+                    p { "Clients cannot pull the blocked images in this index." }
+                }
+                @if shown.deployed.iter().any(|deployment| deployment.protected_for_ms.is_none()) {
+                    p {
+                        "A block stops no running container. Replace it at: "
+                        (ui::text(&describe_deployments(&shown.deployed)))
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Names the digest, because the tag could move before the confirmation.
+pub(super) fn button(request: &PageRequest, shown: &ShowImageResponse, image: &ImageSummary) -> Html {
+    html! {
+        @if request.can_operate() {
+            @if shown.blocked_by == image.digest {
+                (ui::button("Unblock", &ui::url("/console/admin/block/remove", &[("digest", &image.digest)])))
+            } @else if image.blocked.is_empty() {
+                @let name = image_name(&shown.repository, &image.digest);
+                (ui::danger_button("Block image", &ui::url("/console/admin/block/new", &[("image", &name)])))
+            }
+        }
+    }
+}
