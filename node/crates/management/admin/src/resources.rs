@@ -3,9 +3,11 @@
 //! A query authorizes its caller. A change only translates its input, and leaves all rules to the runner.
 
 pub mod audit;
+pub mod blocks;
 pub mod ci_issuers;
 pub mod contents;
 pub mod deletions;
+pub mod deployed;
 pub mod descriptions;
 pub mod download;
 pub mod events;

@@ -8,7 +8,8 @@ use itertools::Itertools as _;
 use crate::route::Route;
 
 /// Parameters whose values may contain plain slashes. In a path with several, only the first may.
-const NESTED_PARAMETERS: [&str; 6] = ["{repository}", "{prefix}", "{namespace}", "{robot}", "{group}", "{webhook}"];
+const NESTED_PARAMETERS: [&str; 7] =
+    ["{repository}", "{reporter}", "{prefix}", "{namespace}", "{robot}", "{group}", "{webhook}"];
 
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let mut routes = crate::routes::routes();

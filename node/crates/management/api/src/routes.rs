@@ -3,9 +3,9 @@
 use admin::images::inventory::{QUERY_CHARS_MAX, SEARCH_KINDS, TAG_ORDERS};
 use admin::operation::Operation;
 use admin::resources::{
-    audit, ci_issuers, contents, deletions, descriptions, events, export, gates, grants, groups, identity, inventory,
-    namespaces, policies, pulls, rate_limits, refusals, regions, remotes, retag, robots, scan, signers, sites, status,
-    trash, users, webhooks, whoami,
+    audit, blocks, ci_issuers, contents, deletions, deployed, descriptions, events, export, gates, grants, groups,
+    identity, inventory, namespaces, policies, pulls, rate_limits, refusals, regions, remotes, retag, robots, scan,
+    signers, sites, status, trash, users, webhooks, whoami,
 };
 use admin::runner::Access;
 use admin::supply_chain::scan::find::TERM_CHARS_MAX;
@@ -35,6 +35,17 @@ routes! {
     get "/audit" for Role(Audit) => audit::list,
         listAuditRecords: "List audit records, newest first";
 
+    get "/blocks" for Role(ListBlocks) => blocks::list,
+        listBlocks: "List blocks";
+    post "/blocks" for Role(SetBlock) => blocks::create,
+        createBlock: "Refuse every pull and push of an image or a layer";
+    get "/blocks/{digest}" for Role(ListBlocks) => blocks::get,
+        getBlock: "Show a block, and the stored images that it covers";
+    delete "/blocks/{digest}" for Role(SetBlock) => blocks::delete,
+        deleteBlock: "Remove a block";
+    get "/repositories/{repository}/images/{reference}/derived" for Anyone => blocks::derived_images,
+        listDerivedImages: "List the images that were built on an image, and where they run";
+
     get "/ci-issuers" for Role(ListApprovedIssuers) => ci_issuers::list,
         listCiIssuers: "List the identity providers that teams may use";
     post "/ci-issuers/approve" for Role(ApproveIssuer) => ci_issuers::approve,
@@ -59,6 +70,15 @@ routes! {
         deleteTag: "Delete a tag";
     post "/repositories/{repository}/tags/-/delete" for Anyone => deletions::delete_tags,
         deleteTags: "Delete several tags";
+
+    get "/deployed" for AccountOrOpen => deployed::reporters,
+        listReporters: "List the reporters of deployed images";
+    post "/deployed" for Account => deployed::report,
+        reportDeployedImages: "Replace the list of images that a cluster runs. Needs `report`";
+    get "/deployed/{reporter}" for AccountOrOpen => deployed::images,
+        listDeployedImages: "List the images of a reporter";
+    delete "/deployed/{reporter}" for Account => deployed::remove,
+        deleteReporter: "Remove a reporter, and end the protection of its images";
 
     get "/descriptions/{repository}" for Anyone => descriptions::get,
         getDescription: "Get the description of a repository";

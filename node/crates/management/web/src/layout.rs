@@ -10,6 +10,7 @@ fn entry(nav: Nav) -> (&'static str, &'static str, Icon) {
         Nav::Regions => ("Regions", "/console/regions", Icon::GLOBE),
         Nav::Repositories => ("Repositories", "/console/repositories", Icon::BOX),
         Nav::Namespaces => ("Namespaces", "/console/namespaces", Icon::FOLDER),
+        Nav::Deployed => ("Deployed images", "/console/deployed", Icon::SERVER),
         Nav::Pulls => ("Pulls", "/console/pulls", Icon::LIST),
         Nav::Trash => ("Trash", "/console/trash", Icon::TRASH),
         Nav::Account => ("Account", "/console/account", Icon::KEY),
@@ -173,7 +174,7 @@ fn sidebar(request: &PageRequest, current: Nav) -> Html {
                     }
                     (links(&[Nav::Regions, Nav::Repositories]))
                     @if request.can_view() || !request.api.administered_prefixes().is_empty() {
-                        (links(&[Nav::Namespaces, Nav::Pulls]))
+                        (links(&[Nav::Namespaces, Nav::Deployed, Nav::Pulls]))
                     }
                     (links(&[Nav::Trash]))
                     @if request.viewer.name().is_some() { (links(&[Nav::Account])) }

@@ -7,8 +7,8 @@
 //!
 //! ```text
 //! router                         the route table, and the checks that all routes share
-//! namespace                      the pages on which a team runs its namespace
-//! administration                 policies, people, gates, webhooks, the audit log and the trash
+//! namespace, deployed            the pages on which a team runs its namespace; deployed images
+//! administration                 policies, people, gates, blocks, webhooks, the audit log and the trash
 //! regions, repositories, login   the other pages
 //! short_link                     leads from an image's name to its page
 //! pulls, refusals                who pulled what; refused pushes and pulls, on several pages
@@ -23,6 +23,7 @@
 mod action;
 mod administration;
 mod assets;
+mod deployed;
 mod error_page;
 mod form;
 mod layout;

@@ -8,6 +8,7 @@ pub(crate) enum Nav {
     Regions,
     Repositories,
     Namespaces,
+    Deployed,
     Pulls,
     Trash,
     Account,

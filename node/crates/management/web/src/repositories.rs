@@ -2,8 +2,10 @@
 
 mod browse;
 mod changes;
+mod derived;
 mod description;
 pub(crate) mod findings;
+pub(crate) mod found;
 mod history;
 mod image;
 mod markdown;
@@ -25,6 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
         description::route(),
         Route::page("/console/image", Access::Anyone, image::page),
         Route::page(image::manifest::PATH, Access::Anyone, image::manifest::page),
+        Route::page(derived::PATH, Access::Anyone, derived::page),
         Route::page("/console/tag/history", Access::Anyone, history::page),
     ];
     pages.into_iter().chain(changes::routes()).chain([retag::route()]).collect()

@@ -22,6 +22,7 @@ fn routes() -> Vec<Route> {
         crate::repositories::routes(),
         crate::administration::routes(),
         crate::namespace::routes(),
+        crate::deployed::routes(),
         crate::pulls::routes(),
         crate::login::routes(),
         crate::regions::routes(),

@@ -41,7 +41,7 @@ fn select(short: &ShortDigest, repository: &str, matches: &BTreeSet<Digest>) -> 
     match matches.iter().at_most_one() {
         Ok(Some(digest)) => Ok(*digest),
         Ok(None) => {
-            let hint = "check it, or use the complete digest";
+            let hint = "check it, or use the complete digest, which `--json` prints";
             Err(Error::not_found(format!("no digest{scope} starts with `{short}`"), hint))
         }
         Err(_) => {

@@ -15,9 +15,10 @@ use boxed::boxed;
 use domain::{Digest, Revision};
 use events::SiteLag;
 use runtime::clock::{self, Instant};
-use state::rows;
 use state::view::BlockId;
+use state::{View, rows};
 
+use self::coverage::Coverage;
 use self::plan::Target;
 use super::signers::author;
 use crate::paging::page_after;
@@ -32,20 +33,30 @@ pub fn list(context: &Context, request: ListBlocksRequest) -> Result<ListBlocksR
     let view = context.view();
     let cursor = |((digest, import), _): &(BlockId, rows::Block)| format!("{digest} {import}");
     let (page, next) = page_after(view.blocks()?, &request.after, request.limit, cursor)?;
-    let mut items = Vec::new();
-    for ((digest, import), row) in page {
-        items.push(Block {
-            digest: digest.to_string(),
-            parts: row.parts.iter().map(Digest::to_string).collect(),
-            layers: plan::known_layers(view, &digest, &row.layers)?,
-            author: author(&row.changed),
-            created_at_ms: row.changed.at_ms,
-            reason: row.reason,
-            image: row.image,
-            import,
-        });
-    }
+    let items = page.into_iter().map(|(id, row)| describe(view, id, row)).collect::<Result<_, _>>()?;
     Ok(ListBlocksResponse { items, next })
+}
+
+/// The block of a digest, and the stored images that it covers. The cluster's own block precedes an import's.
+pub(crate) fn show(view: &View, digest: Digest) -> Result<(Block, SetBlockResponse), Error> {
+    let unknown = || Error::not_found(format!("{digest} has no block of its own"), "see `cluster-cli block list`");
+    let (id, row) = view.blocks()?.into_iter().find(|((blocked, _), _)| *blocked == digest).ok_or_else(unknown)?;
+    let parts = row.parts.iter().copied().collect();
+    let layers = row.layers.iter().copied().collect();
+    Ok((describe(view, id, row)?, Coverage::find(view, digest, &parts, &layers)?.describe(view)?))
+}
+
+fn describe(view: &View, (digest, import): BlockId, row: rows::Block) -> Result<Block, Error> {
+    Ok(Block {
+        digest: digest.to_string(),
+        parts: row.parts.iter().map(Digest::to_string).collect(),
+        layers: plan::known_layers(view, &digest, &row.layers)?,
+        author: author(&row.changed),
+        created_at_ms: row.changed.at_ms,
+        reason: row.reason,
+        image: row.image,
+        import,
+    })
 }
 
 #[boxed]

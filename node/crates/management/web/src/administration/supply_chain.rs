@@ -1,5 +1,6 @@
-//! The pages for gates, signers, overrides and scanning.
+//! The pages for gates, signers, overrides, scanning and blocks.
 
+mod blocks;
 mod frame;
 pub(crate) mod gates;
 mod overrides;
@@ -9,5 +10,6 @@ mod signers;
 use crate::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    [gates::routes(), signers::routes(), overrides::routes(), scanning::routes()].into_iter().flatten().collect()
+    let areas = [gates::routes(), signers::routes(), overrides::routes(), scanning::routes(), blocks::routes()];
+    areas.into_iter().flatten().collect()
 }

@@ -14,7 +14,7 @@ use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use health::images::{ImageState, block_label, describe_deployments, image_name};
 use maud::{Html, html};
 
-use super::{history, parts, retag, tag_list, trashed};
+use super::{derived, history, parts, retag, tag_list, trashed};
 use crate::{Nav, Page, PageRequest, Tone, ui};
 
 const TAGS_SHOWN: usize = 30;
@@ -56,7 +56,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
                 (contents::platforms(&shown)) (contents::attachments(&shown, may_pull)) (history)
             }
             div.stack.aside {
-                (details(&shown, &image, retention, (is_tag && !is_blocked).then(|| pull(&image.digest))))
+                (details(&request, &shown, &image, retention, (is_tag && !is_blocked).then(|| pull(&image.digest))))
                 @if let Some(contents) = &shown.contents { (inside::labels(contents)) }
                 (contents::annotations(&shown.annotations))
             }
@@ -78,7 +78,6 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
 fn actions(request: &PageRequest, shown: &ShowImageResponse, image: &ImageSummary, may_pull: bool) -> Html {
     let repository = shown.repository.as_str();
     let reference = request.get("reference");
-    let name = image_name(repository, &image.digest);
     html! {
         @if block_label(&image.blocked, image.partly_blocked).is_none() {
             (retag::button(request, repository, reference))
@@ -88,7 +87,6 @@ fn actions(request: &PageRequest, shown: &ShowImageResponse, image: &ImageSummar
             @let params = [("repository", repository), ("reference", &image.digest)];
             (ui::button("View manifest", &ui::url(manifest::PATH, &params)))
         }
-        @if request.api.may_read_namespace(repository) { (ui::button("Who pulled it", &ui::pulls_url(&name))) }
         (block::button(request, shown, image))
         @if parts::is_allowed(request, repository, Actions::DELETE) {
             @if shown.tagged.is_some() {
@@ -158,7 +156,25 @@ fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Html {
     ])
 }
 
-fn details(shown: &ShowImageResponse, image: &ImageSummary, retention: Html, pull_by_digest: Option<Html>) -> Html {
+/// Links to the pulls of the image, and to the images that were built on it.
+fn trace_links(request: &PageRequest, repository: &str, image: &ImageSummary) -> Option<Html> {
+    let derived_url = ui::url(derived::PATH, &[("repository", repository), ("reference", &image.digest)]);
+    let links = html! {
+        @if request.api.may_read_namespace(repository) {
+            (ui::button("Who pulled it", &ui::pulls_url(&image_name(repository, &image.digest))))
+        }
+        @if matches!(image.kind.as_str(), "image" | "index") { (ui::button("Built on it", &derived_url)) }
+    };
+    ui::non_empty(links).map(|links| html! { div.row { (links) } })
+}
+
+fn details(
+    request: &PageRequest,
+    shown: &ShowImageResponse,
+    image: &ImageSummary,
+    retention: Html,
+    pull_by_digest: Option<Html>,
+) -> Html {
     let repository = &shown.repository;
     let tags = html! {
         div.row {
@@ -176,6 +192,7 @@ fn details(shown: &ShowImageResponse, image: &ImageSummary, retention: Html, pul
     if !shown.deployed.is_empty() {
         facts.push(("Deployed at", ui::text(&describe_deployments(&shown.deployed))));
     }
+    facts.extend(trace_links(request, repository, image).map(|links| ("Trace", links)));
     facts.extend(shown.contents.iter().flat_map(|contents| &contents.build).flat_map(inside::build_facts));
     facts.extend([("Type", kind), ("Digest", ui::copyable("digest", &image.digest))]);
     facts.extend(pull_by_digest.map(|command| ("Pull by digest", command)));

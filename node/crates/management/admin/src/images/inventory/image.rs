@@ -95,6 +95,7 @@ fn read(
         replicas::by_region(&mut summarizer.reader, &mut summarizer.checker, visibility, digest, &tree)?;
     summarizer.reader.allow(READS_MAX);
     let parents = view.parents(&name, &digest, ITEMS_MAX + 1)?;
+    let block = view.block_of(&name, &digest)?;
     let response = ShowImageResponse {
         revision: view.revision().0,
         repository: name.to_string(),
@@ -111,7 +112,8 @@ fn read(
         counting_since_ms: view.pulls_counted_since()?.unwrap_or(0),
         truncated: parents.len() > ITEMS_MAX,
         deployed: deployments::of_image(view, &name, &digest)?,
-        blocked: view.block_of(&name, &digest)?.map(|block| block.reason).unwrap_or_default(),
+        blocked_by: block.as_ref().map(|block| block.digest.to_string()).unwrap_or_default(),
+        blocked: block.map(|block| block.reason).unwrap_or_default(),
         ..ShowImageResponse::default()
     };
     let mut details = Details { summarizer, tree, shared, response };

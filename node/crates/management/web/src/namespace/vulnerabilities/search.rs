@@ -6,7 +6,7 @@ use api::{Error, ErrorKind};
 use maud::{Html, html};
 
 use crate::administration::input::ROWS_PER_PAGE;
-use crate::repositories::findings;
+use crate::repositories::{findings, found};
 use crate::{Field, PageRequest, Tone, ui};
 
 const WINDOWS: [(&str, &str); 4] =
@@ -66,13 +66,7 @@ fn results(request: &PageRequest, found: &FindImagesResponse) -> Html {
 fn row(image: &FoundImage) -> Html {
     html! {
         tr {
-            td {
-                a.strong href=(ui::image_url(&image.repository, &image.digest)) { (ui::text(&image.repository)) }
-                span.sub {
-                    (ui::digest(&image.digest)) " " (ui::text(&image.tags.join(", ")))
-                    @if image.has_more_tags { " and more" }
-                }
-            }
+            td { (found::name(image)) }
             td {
                 @for found in &image.packages {
                     div.row {
@@ -85,11 +79,8 @@ fn row(image: &FoundImage) -> Html {
                 }
                 @if image.has_more_packages { span.sub { "and more" } }
             }
-            td {
-                @for last in &image.used { div { (last.region) " " span.muted { (ui::ago(last.last_used_at_ms)) } } }
-                @if image.used.is_empty() { span.muted { "No pull recorded" } }
-            }
-            td { (ui::text(&health::images::describe_deployments(&image.deployed))) }
+            td { (found::last_uses(image)) }
+            td { (found::deployments(image)) }
         }
     }
 }

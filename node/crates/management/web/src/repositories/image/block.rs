@@ -22,7 +22,7 @@ pub(super) fn notice(request: &PageRequest, shown: &ShowImageResponse, image: &I
                     p {
                         "Clients cannot pull or push it. "
                         @if shown.blocked_by != image.digest {
-                            "The block names " (ui::digest(&shown.blocked_by)) ", which is an index or a layer of it. "
+                            "It is covered by the block of " (ui::digest(&shown.blocked_by)) ". "
                         }
                         @if request.can_view() { a href=(ui::block_url(&shown.blocked_by)) { "Show the block" } }
                     }
