@@ -212,7 +212,8 @@ fn render_reporters(response: &ListReportersResponse, colour: bool) -> String {
 fn render_images(response: &ListDeploymentsResponse, colour: bool) -> String {
     let rows = response.items.iter().map(|item| {
         let state = item.protected_for_ms.map(|ms| format!("protected for {}", units::duration_ms(ms)));
-        vec![Cell::from(&item.image), state.as_deref().unwrap_or("deployed").into()]
+        let cells = vec![Cell::from(&item.image), state.as_deref().unwrap_or("deployed").into()];
+        (cells, listing::block_note(&item.blocked, item.partly_blocked))
     });
-    table::render_or("the reporter lists no image of this registry", &["IMAGE", "STATE"], rows, colour)
+    listing::table_with_notes("the reporter lists no image of this registry", &["IMAGE", "STATE"], rows, colour)
 }

@@ -79,6 +79,15 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("view", [401, 403, 403, 403, 200, 200], "listSigners getSigner listGateOverrides"),
     ("operate", [401, 403, 403, 403, 403, 200], "putSigner deleteSigner putGate deleteGate"),
     ("operate", [401, 403, 403, 403, 403, 200], "putGateOverride deleteGateOverride"),
+    ("view", [401, 403, 403, 403, 200, 200], "listBlocks getBlock"),
+    ("operate", [401, 403, 403, 403, 403, 200], "createBlock deleteBlock"),
+    ("anyone", [404, 404, 200, 200, 200, 200], "listDerivedImages"),
+    ("account", [401, 200, 200, 200, 200, 200], "listReporters"),
+    // This reporter is the operators'.
+    ("account", [401, 404, 404, 404, 200, 200], "listDeployedImages"),
+    ("account", [401, 404, 404, 404, 403, 200], "deleteReporter"),
+    // In the other namespace, the report matches no image.
+    ("account", [401, 409, 403, 200, 403, 200], "reportDeployedImages"),
     // The role is not enough without a grant to pull.
     ("operate", [401, 403, 403, 403, 403, 403], "exportImages"),
     ("operate", [401, 403, 403, 403, 403, 200], "putUpstream deleteUpstream warmUpstream putImport cancelImport"),
@@ -182,6 +191,7 @@ async fn every_route_admits_only_the_expected_callers() {
     let _source = add_remotes(&fixture, "payments").await;
     add_team_resources(&fixture, &admin, "payments").await;
     add_gate(&fixture.operator, "payments").await;
+    tenants::add_block_and_reporter(&fixture.operator, "payments").await;
     let callers = [fixture.anonymous(), other, reader, admin, auditor, operator];
     let operations = tenants::operations(&fixture.operator, "payments").await;
     let listed: BTreeSet<_> = EXPECTED.iter().flat_map(|(_, _, ids)| ids.split(' ')).collect();

@@ -10,7 +10,7 @@ use crate::image::Image;
 use crate::receiver::Receiver;
 use crate::source_registry::SourceRegistry;
 
-/// The image of each tenant's override. It need not exist.
+/// The image of each tenant's override, and of a block. It need not exist.
 const OVERRIDDEN: &str = "sha256:1111111111111111111111111111111111111111111111111111111111111111";
 
 /// Creates one resource of every kind, named after `team`. All tenants push the same images. The admin of the
@@ -47,6 +47,13 @@ pub async fn add_gate(operator: &Api, team: &str) {
     }
 }
 
+/// Creates a block, and a reporter named after `team`. Its image is outside all tenants, so theirs can be deleted.
+pub async fn add_block_and_reporter(operator: &Api, team: &str) {
+    operator.0.push_image("running", "v1", &Image::new(4, &[100])).await.expect("a push");
+    operator.call(200, "POST /deployed", json!({ "name": team, "images": ["running:v1"] })).await;
+    operator.call(200, "POST /blocks", body_of("createBlock")).await;
+}
+
 pub fn source_image() -> Image {
     Image::new(77, &[100])
 }
@@ -77,6 +84,7 @@ pub async fn operations(api: &Api, team: &str) -> Vec<Operation> {
         ("{site}", "TEAM"),
         ("{namespace}", "TEAM"),
         ("{signer}", "TEAM"),
+        ("{reporter}", "TEAM"),
         ("{digest}", OVERRIDDEN),
         ("{tag}", "v1"),
         ("{reference}", "v1"),
@@ -130,6 +138,8 @@ fn body_of(operation: &str) -> Value {
         "putSigner" => json!({ "issuer": "https://ci.test", "identity": "ci@example.com" }),
         "putGate" | "putTeamGate" => json!({ "deny": "critical" }),
         "putGateOverride" => json!({ "reason": "urgent", "ttl_ms": 86_400_000 }),
+        "createBlock" => json!({ "image": OVERRIDDEN, "reason": "poisoned" }),
+        "reportDeployedImages" => json!({ "name": "prod", "images": ["payments/api:v1"] }),
         "deleteTags" => json!({ "tags": ["v1"] }),
         "claimScanJobs" => json!({ "worker": "w", "scanner": "s", "isolation": "none", "limit": 1 }),
         "extendScanJob" => json!({ "repository": "payments/api", "digest": sha256(b""), "lease": 1 }),

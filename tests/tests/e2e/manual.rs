@@ -1,5 +1,6 @@
 //! The commands that the manual quotes.
 
 mod getting_started;
+mod incident;
 mod quoted_commands;
 pub(crate) mod runbooks;

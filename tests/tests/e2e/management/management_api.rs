@@ -113,6 +113,7 @@ async fn region_without_quorum_answers_reads_and_refuses_changes() {
     fixture.add_tenant("payments").await;
     let _source = fixture.add_remotes("payments").await;
     fixture.add_gate("payments").await;
+    tenants::add_block_and_reporter(&fixture.operator, "payments").await;
     fixture.cluster.kill(1);
     fixture.cluster.kill(2);
     let is_stale =
@@ -137,6 +138,7 @@ async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
     fixture.add_tenant("payments").await;
     let _source = fixture.add_remotes("payments").await;
     fixture.add_gate("payments").await;
+    tenants::add_block_and_reporter(&fixture.operator, "payments").await;
     let (operations, leader) =
         (tenants::operations(&fixture.operator, "payments").await, fixture.cluster.leader().await);
     let survivor = Api(fixture.cluster.at(1 - leader));

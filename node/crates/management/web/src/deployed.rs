@@ -26,7 +26,7 @@ async fn reporters(request: PageRequest) -> Result<Page, Error> {
     let found = deployed::reporters(&request.api, query).await?;
     let rows = html! { @for reporter in &found.items { (reporter_row(&request, reporter)) } };
     let explanation = "Retention keeps the images that a cluster reports. Repeat this command on a schedule:";
-    let command = ui::command("kubectl get pods -A -o json | cluster-cli deployed report prod-eu -f -");
+    let command = ui::command("kubectl get all -A -o json | cluster-cli deployed report prod-eu -f -");
     let empty = ui::empty(Icon::SERVER, "No cluster reports its images", explanation, command);
     let body = ui::panel(html! {
         (ui::table_or(empty, "Reporters", &["Reporter", "State", ">Images", ">Last report", ""], rows))
@@ -88,9 +88,10 @@ async fn images(request: PageRequest) -> Result<Page, Error> {
 fn image_row(item: &DeployedImage) -> Html {
     let (repository, tag, digest) = domain::image_name::split(&item.image);
     let reference = digest.or(tag).unwrap_or_default();
+    let name = ui::short_name(repository, reference);
     html! {
         tr {
-            td { a.strong href=(ui::image_url(repository, reference)) { (ui::text(&ui::short_name(repository, reference))) } }
+            td { a.strong href=(ui::image_url(repository, reference)) { (ui::text(&name)) } }
             td { div.row {
                 (ui::block_badge(&item.blocked, item.partly_blocked))
                 @match item.protected_for_ms {

@@ -79,6 +79,12 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::Operate, "/admin/override/new /admin/override/revoke", "repository=payments/api&digest=DIGEST"),
     (Needs::Operate, "/admin/scanning/database /admin/scanning/remove /admin/scanning/retry", "artifact=tools/db:3"),
     (Needs::Operate, "/admin/scanning/accept", "digest=DIGEST"),
+    (Needs::View, "/admin/blocks /admin/block", "digest=BLOCKED"),
+    (Needs::Operate, "/admin/block/new /admin/block/remove", "digest=BLOCKED&image=payments/api:1&reason=test"),
+    (Needs::ViewOrAdmin, "/image/derived", "repository=payments/api&reference=1"),
+    (Needs::Login, "/deployed", ""),
+    (Needs::View, "/deployed/reporter", "reporter=prod"),
+    (Needs::Operate, "/deployed/remove", "reporter=prod"),
     (Needs::View, "/admin/people", "tab=limits"),
     (Needs::View, "/admin/people", "tab=issuers"),
     (Needs::View, "/admin/people", "tab=sso"),
@@ -209,9 +215,14 @@ async fn every_route_answers_each_role_as_listed() {
     let digest = add_payments(&site).await;
     site.cli(&format!("gate override payments/api@{digest} --ttl 1h --reason urgent --yes")).await;
     site.cli("scan database set tools/db:2").await;
+    let blocked = site.push("running", "1", 3).await.digest;
+    let report = site.cluster.directory().join("report");
+    std::fs::write(&report, "running:1").unwrap();
+    site.cli(&format!("deployed report prod -f {}", report.display())).await;
+    site.cli("block create running:1 --reason test").await;
     let mut wrong = Vec::new();
     for (needs, path, query) in routes() {
-        let query = query.replace("DIGEST", &digest);
+        let query = query.replace("DIGEST", &digest).replace("BLOCKED", &blocked);
         let url = format!("/console{path}?{query}");
         for (name, has, visitor) in &visitors {
             let is_allowed = needs.is_met(*has, *name == "lead");

@@ -22,6 +22,8 @@ const LISTINGS: &[(&str, &str)] = &[
     ("/gates", "prefix team deny"),
     ("/trash", "repository digest"),
     ("/gate-overrides", "repository digest reason"),
+    ("/blocks", "digest reason"),
+    ("/deployed", "reporter images"),
     ("/ci-issuers", "url prefix"),
     ("/webhooks", "name paused"),
     ("/sites", "name"),

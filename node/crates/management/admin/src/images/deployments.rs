@@ -9,7 +9,7 @@ mod report;
 use boxed::boxed;
 use domain::reference::image_name;
 use domain::role::team_name;
-use domain::{Digest, RepositoryName};
+use domain::{Digest, Reference, RepositoryName};
 use health::units::count;
 use itertools::Itertools as _;
 use runtime::clock;
@@ -18,6 +18,7 @@ use state::rows;
 use state::view::{self, View};
 
 pub use self::report::{REQUEST_BYTES_MAX, may_report};
+use super::marks::BlockMark;
 use crate::paging::{page_after, page_limit, unknown_cursor};
 use crate::runner::RiskKind;
 use crate::types::{
@@ -90,7 +91,7 @@ pub(crate) fn redact(caller: &Context, deployed: &mut Vec<Deployment>) {
 }
 
 /// True for the reporter's account, for the admins of that account's namespace, and for a role with the operation.
-fn is_accessible(caller: &Context, id: &str, operation: Operation) -> bool {
+pub fn is_accessible(caller: &Context, id: &str, operation: Operation) -> bool {
     let (account, _) = rows::Reporter::split(id);
     // Security control: reporters-visibility
     caller.may(operation)
@@ -137,9 +138,21 @@ pub fn list(caller: &Context, request: ListDeploymentsRequest) -> Result<ListDep
     let page = view.reported(&find(caller, &request.reporter)?, after.as_ref(), limit)?;
     let name = |(repository, reference): &ImageName| image_name(repository.as_str(), &reference.to_string());
     let shown = page.iter().filter(|(image, row)| row.is_active(now_ms) && caller.visibility().includes(&image.0));
-    let items = shown
-        .map(|(image, row)| DeployedImage { image: name(image), protected_for_ms: protected_for_ms(*row, now_ms) });
-    Ok(ListDeploymentsResponse { items: items.collect(), next: page.get(limit - 1).map(|(image, _)| name(image)) })
+    let mut items = Vec::new();
+    for (image @ (repository, reference), row) in shown {
+        let digest = match reference {
+            Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
+            Reference::Digest(digest) => Some(*digest),
+        };
+        let block = digest.map(|digest| BlockMark::of(view, repository, digest)).transpose()?.unwrap_or_default();
+        items.push(DeployedImage {
+            image: name(image),
+            protected_for_ms: protected_for_ms(*row, now_ms),
+            blocked: block.reason,
+            partly_blocked: block.is_partial,
+        });
+    }
+    Ok(ListDeploymentsResponse { items, next: page.get(limit - 1).map(|(image, _)| name(image)) })
 }
 
 #[boxed]

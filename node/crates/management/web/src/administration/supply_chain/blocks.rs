@@ -62,7 +62,7 @@ fn is_of_layer(block: &Block) -> bool {
 
 fn label(block: &Block) -> String {
     match block.image.split('@').next().unwrap_or_default() {
-        "" => format!("{block:.19}", block = block.digest),
+        "" => format!("{:.19}", block.digest),
         name if is_of_layer(block) => format!("A layer of {name}"),
         name => name.to_owned(),
     }
@@ -167,6 +167,8 @@ async fn remove(request: PageRequest) -> Result<Outcome, Error> {
 fn outcome(request: &PageRequest, mut change: Change<SetBlockResponse>, note: Html) -> Outcome {
     // They repeat the table.
     change.details.clear();
+    // The marks are from before the change.
+    change.result.stored.iter_mut().for_each(|image| image.blocked.clear());
     let result = &change.result;
     let title = request.tense("These would not hear of it yet", "These have not heard of it yet");
     let pending = [("Regions", &result.pending_members), ("Edge sites", &result.pending_sites)];
