@@ -79,6 +79,7 @@ pub enum Overload {
 /// The errors that get more detail on their way to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
+    Blocked,
     DeniedByApply,
     Immutable,
     NoGrant,
@@ -141,7 +142,7 @@ impl ApiError {
         if let Some(layer) = denial.layer {
             detail["layer"] = layer.to_string().into();
         }
-        ApiError::denied(denial).with_detail(detail)
+        ApiError { cause: Some(Cause::Blocked), ..ApiError::denied(denial).with_detail(detail) }
     }
 
     /// 403, with the code of each cause as detail.
@@ -267,6 +268,7 @@ impl ApiError {
         match self.cause {
             Some(Cause::DeniedByApply | Cause::NoGrant) => Some(PushRefusalCause::Permission),
             Some(Cause::Immutable) => Some(PushRefusalCause::Immutable),
+            Some(Cause::Blocked) => Some(PushRefusalCause::Blocked),
             Some(Cause::NotStarted) | None => self.quota.as_ref().map(|_| PushRefusalCause::Quota),
         }
     }

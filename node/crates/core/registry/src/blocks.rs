@@ -16,7 +16,6 @@ use crate::read::{MetadataClient, blocking};
 /// How long a refusal waits for its block to be extended. The next refusal tries again.
 const EXTENSION_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Clone)]
 pub struct Blocks {
     metadata: MetadataClient,
 }

@@ -107,7 +107,7 @@ pub struct Ingester {
 }
 
 impl Ingester {
-    pub fn blocks(&self) -> crate::blocks::Blocks {
+    pub fn blocks(&self) -> &crate::blocks::Blocks {
         self.manifests.blocks()
     }
 

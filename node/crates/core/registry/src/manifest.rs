@@ -15,6 +15,7 @@ use state::outcome::{BlockDenial, GateDenial, InvalidCommand, LimitKind, Refusal
 use state::scope::ReadTarget;
 use state::{Command, View};
 
+use crate::blocks::Blocks;
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
 use crate::fault::{AsOf, ReadFault, WriteFault};
@@ -208,6 +209,7 @@ pub struct PutOutcome {
 pub struct Manifests {
     pub(crate) metadata: MetadataClient,
     deletions: Deletions,
+    blocks: Blocks,
     pub(crate) replication: replication::Handle,
     durability_wait_max: Duration,
     serve_stale_head: bool,
@@ -233,6 +235,7 @@ impl Manifests {
     ) -> Self {
         Manifests {
             deletions: Deletions::new(metadata.clone()),
+            blocks: Blocks::new(metadata.clone()),
             metadata,
             replication,
             durability_wait_max,

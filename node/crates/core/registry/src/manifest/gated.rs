@@ -41,7 +41,7 @@ impl Manifests {
             // The parts of a blocked manifest were pushed before it.
             Err(Refusal::Blocked(_)) if !attempt.origin.is_dry_run => {
                 let put = &attempt.command;
-                Box::pin(self.blocks().extend(&put.repository, put.digest, parts_of(put))).await?;
+                Box::pin(self.blocks.extend(&put.repository, put.digest, parts_of(put))).await?;
             }
             _ => {}
         }
@@ -90,8 +90,8 @@ impl Manifests {
         refusal.map(Err).ok_or(PutError::Write(WriteFault::Busy))
     }
 
-    pub fn blocks(&self) -> Blocks {
-        Blocks::new(self.metadata.clone())
+    pub fn blocks(&self) -> &Blocks {
+        &self.blocks
     }
 
     /// Returns the reason if the manifest is blocked, which refuses every GET and HEAD.
@@ -109,7 +109,7 @@ impl Manifests {
             }
             Clearance::Unstored => {
                 let put = as_put(name, manifest, Vec::new()).await?;
-                self.blocks().check_unstored(name, manifest.digest, parts_of(&put)).await
+                self.blocks.check_unstored(name, manifest.digest, parts_of(&put)).await
             }
         }
     }

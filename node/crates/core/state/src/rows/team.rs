@@ -114,7 +114,12 @@ impl RefusedPush {
 
     /// `None` for any other cause, and for a push that an earlier release refused.
     pub fn cause(&self) -> Option<PushRefusalCause> {
-        let known = [PushRefusalCause::Permission, PushRefusalCause::Quota, PushRefusalCause::Immutable];
+        let known = [
+            PushRefusalCause::Permission,
+            PushRefusalCause::Quota,
+            PushRefusalCause::Immutable,
+            PushRefusalCause::Blocked,
+        ];
         known.into_iter().find(|cause| cause.to_string() == self.cause_name.trim_start_matches(Self::PULL))
     }
 }
@@ -126,4 +131,5 @@ pub enum PushRefusalCause {
     Permission,
     Quota,
     Immutable,
+    Blocked,
 }

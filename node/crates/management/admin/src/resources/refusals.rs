@@ -235,6 +235,7 @@ fn hint(context: &Context, push: &RefusedPush, admins: &[String]) -> String {
         (Some(PushRefusalCause::Permission), _) if push.is_pull() => {
             format!("check the name; if this pull should work, {contacts}")
         }
+        (Some(PushRefusalCause::Blocked), _) => "use another image, or ask an operator about the block".to_owned(),
         (Some(PushRefusalCause::Immutable), _) => "push the image under a new tag".to_owned(),
         (Some(PushRefusalCause::Permission), _) => {
             format!("{}if this push should work, {contacts}", describe_writable(context, push))

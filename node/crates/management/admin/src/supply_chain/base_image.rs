@@ -112,7 +112,7 @@ pub(super) async fn is_empty_layer(
     repository: Option<&RepositoryName>,
     layer: Digest,
 ) -> Result<bool, Error> {
-    if archive::empty_layer::is_well_known(&layer) {
+    if domain::manifest::is_empty_layer(&layer) {
         return Ok(true);
     }
     let Some(repository) = repository else { return Ok(false) };

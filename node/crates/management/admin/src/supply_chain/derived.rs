@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use archive::empty_layer;
 use boxed::boxed;
+use domain::manifest::is_empty_layer;
 use domain::{Digest, RepositoryName};
 
 use super::base_image::{self, BaseImage};
@@ -27,7 +27,7 @@ pub async fn list(context: &Context, request: ListDerivedImagesRequest) -> Resul
 
 /// The visible manifests that have the top layer of a platform, by their cursors.
 fn candidates(context: &Context, base: &BaseImage) -> Result<BTreeMap<String, (RepositoryName, Digest)>, Error> {
-    let top_layers = base.platforms.iter().filter_map(|all| all.iter().rfind(|it| !empty_layer::is_well_known(it)));
+    let top_layers = base.platforms.iter().filter_map(|all| all.iter().rfind(|it| !is_empty_layer(it)));
     let mut found = BTreeMap::new();
     for layer in top_layers {
         for (repository, digest) in context.view().manifests_with(layer)? {
