@@ -86,7 +86,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("TLS and DNS", &["cert", "dns"]),
     ("Latency", &["lease", "timing", "leader"]),
     ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
-    ("Backup and repair", &["backup", "verify", "sync", "recover", "recover-admin"]),
+    ("Backup and repair", &["backup", "restore", "verify", "sync", "recover", "recover-admin"]),
     ("Diagnostics", &["doctor", "debug"]),
     ("Shell integration", &["completions", "man"]),
 ];
@@ -242,6 +242,8 @@ pub(crate) enum CliCommand {
     Verify(verify::Verify),
     /// Back up the cluster metadata (tags, manifests, policies, blob locations) to a file
     Backup(backup::Backup),
+    /// Bring a namespace or a repository back from a backup, as it was at a time
+    Restore(import::restore::Restore),
     /// Write images to an OCI layout, for an air-gapped site or as a backup with blobs
     Export(export::Export),
     /// Print the steps to recover from a permanent loss of quorum
@@ -334,6 +336,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Sync(options) => sync::sync(options).await,
         CliCommand::Export(options) => export::export(options).await,
         CliCommand::Backup(options) => backup::backup(options).await,
+        CliCommand::Restore(options) => import::restore::run(options).await,
         CliCommand::Recover(options) => recover::recover(options).await,
         CliCommand::Verify(options) => verify::verify(options).await,
         CliCommand::TransferLeader(options) => transfer_leader::transfer(options).await,

@@ -18,7 +18,7 @@ Examples:
   longshore-node store move --to new.toml            migrate the blobs to another disk or bucket
   longshore-node compact                             shrink the files of a stopped node
   longshore-node recover                             recover from permanent loss of quorum
-  longshore-node restore FILE --region paris         restore the cluster from a backup
+  longshore-node restore --from DIR --region paris   restore the cluster from a backup
   longshore-node log | grep team/app                 search the Raft log of a stopped node
 
 A new node waits for `cluster-cli init` or `cluster-cli join`, unless bootstrap.mode is set.
@@ -101,25 +101,8 @@ pub enum NodeCommand {
     /// List, check or download scheduled backups
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Restore the cluster from a metadata backup, with this node as its first member
-    Restore {
-        /// Backup file written by `cluster-cli backup` or by a scheduled backup
-        #[arg(value_name = "FILE")]
-        backup: PathBuf,
-        /// Region that this node will serve
-        #[arg(long, value_name = "NAME", value_parser = RegionName::parse)]
-        region: RegionName,
-        /// Member of that region that this node becomes. Default: the only one, or the one with the region's name
-        #[arg(long, value_name = "NAME", value_parser = MemberName::parse)]
-        member: Option<MemberName>,
-        /// Make a copy for practice, which contacts nothing outside and which no node can join
-        #[arg(long)]
-        drill: bool,
-        #[command(flatten)]
-        keys: BackupKeys,
-        #[command(flatten)]
-        file: ConfigFile,
-    },
+    /// Restore the cluster from a backup, with this node as its first member
+    Restore(RestoreOptions),
     /// Discard the identity, Raft log and metadata of a stopped node, so that it can rejoin with its existing blobs
     Reset {
         #[command(flatten)]
@@ -147,6 +130,37 @@ pub enum NodeCommand {
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct RestoreOptions {
+    /// A file that `cluster-cli backup` wrote. It has only the metadata
+    #[arg(value_name = "FILE", conflicts_with_all = ["from", "at"])]
+    pub backup: Option<PathBuf>,
+    /// Directory or bucket URL of the scheduled backups, or one backup in it. The backup.bucket_* keys say how to reach
+    /// a bucket. Default: backup.directory or backup.bucket
+    #[arg(long, value_name = "DESTINATION")]
+    pub from: Option<String>,
+    /// Use the last backup up to this UTC time, or of at least this age. Default: the newest intact backup
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    pub at: Option<u64>,
+    /// Region that this node will serve
+    #[arg(long, value_name = "NAME", value_parser = RegionName::parse)]
+    pub region: RegionName,
+    /// Member of that region that this node becomes. Default: the only one, or the one with the region's name
+    #[arg(long, value_name = "NAME", value_parser = MemberName::parse)]
+    pub member: Option<MemberName>,
+    /// Make a copy for practice, which only reads the backup, contacts nothing else, and which no node can join
+    #[arg(long)]
+    pub drill: bool,
+    #[command(flatten)]
+    pub keys: BackupKeys,
+    #[command(flatten)]
+    pub file: ConfigFile,
+}
+
+fn past_time(text: &str) -> Result<u64, &'static str> {
+    domain::calendar::parse_past_time(text, runtime::clock::wall_ms())
 }
 
 /// What `restore` does with the cluster's keys in a backup.

@@ -58,8 +58,10 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             print(&recover::reset(&config, installed::is_service(&file.source_or_installed()))?);
         }
         NodeCommand::Backup(command) => run_backup(command)?,
-        NodeCommand::Restore { backup, region, member, drill, keys, file } => {
-            print(&recover::restore(load_as_caller(&file)?, &backup, &region, member.as_ref(), &keys, drill)?);
+        NodeCommand::Restore(options) => {
+            // Only root may be able to read the key, so this comes before the privileges are dropped.
+            let key = recover::Key::read(&options.keys)?;
+            print(&recover::restore(load_as_caller(&options.file)?, &options, key)?);
         }
         NodeCommand::Log { file, from } => {
             log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))

@@ -225,6 +225,7 @@ impl Config {
             account: storage.bucket_account.clone(),
             virtual_hosted: storage.bucket_virtual_hosted,
             shared: storage.bucket_shared,
+            is_restore_source: false,
         })
     }
 }

@@ -14,6 +14,7 @@
 //! store                            offline commands that test, migrate and format the blob store
 //! server                           starts the services and bootstraps the node
 //! backup                           starts the scheduled backups; lists, fetches and checks them
+//! restore_source                   the backup from which a restored node reads blobs
 //! rejoin                           the join commands that offline commands print
 //! maintenance_job                  keeps a Job of the Helm chart from running twice
 //! installed                        hints and privileges on a machine with the package
@@ -55,6 +56,7 @@ mod output;
 mod peer_probe;
 mod recover;
 mod rejoin;
+mod restore_source;
 pub mod run;
 mod seal;
 pub mod server;

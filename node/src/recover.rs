@@ -1,26 +1,28 @@
 //! The disaster recovery commands `longshore-node recover`, `restore` and `reset`, which run on a stopped node.
 
+mod choose;
+mod keys;
 mod running_nodes;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use admin::registries::remotes::report::describe_pause;
 use admin::secrets::{self, SealedSecret};
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};
+use domain::Role;
 use domain::text::shell_word;
-use domain::{MemberName, RegionName, Role};
 use state::rows::RemoteKind;
 use state::{Batch, View};
-use tls::ClusterKey;
 
-use crate::arguments::BackupKeys;
+use self::choose::{Origin, choose};
+pub(crate) use self::keys::Key;
+use crate::arguments::RestoreOptions;
 use crate::config::Config;
 use crate::output::{CommandResult, fail};
 use crate::rejoin::member_options;
-use crate::seal;
 use crate::server::{consensus_config, format_store, socket_path};
+use crate::{restore_source, seal};
 use crate::service_checks::former_nodes;
 
 /// What the operator has to know about the recovered state.
@@ -29,6 +31,8 @@ struct Findings {
     paused: Vec<String>,
     secrets: Vec<SealedSecret>,
     owners: BTreeSet<String>,
+    /// The destination from which the node reads the blobs.
+    blob_source: Option<String>,
 }
 
 impl Findings {
@@ -76,14 +80,15 @@ pub(crate) fn recover(config: &Config) -> CommandResult<String> {
     Ok(summary("recovered", &recovered, &findings) + &next_steps(&recovered, &findings, config))
 }
 
-pub(crate) fn restore(
-    mut config: Config,
-    backup: &Path,
-    region: &RegionName,
-    member: Option<&MemberName>,
-    keys: &BackupKeys,
-    is_drill: bool,
-) -> CommandResult<String> {
+pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key) -> CommandResult<String> {
+    let is_drill = options.drill;
+    // A drill forgets the configured destination.
+    let origin = options.backup.is_none().then(|| Origin::parse(&config, options.from.as_deref())).transpose()?;
+    if let (Key::Unset, Some(file)) = (&key, config.backup.key_file.as_ref().filter(|file| file.exists()))
+        && origin.is_some()
+    {
+        key = Key::read_file(file)?;
+    }
     if is_drill {
         config.enter_drill();
     } else if config.is_drill() {
@@ -91,21 +96,30 @@ pub(crate) fn restore(
         return Err(fail(message, "delete that directory before a real restore, or add --drill"));
     }
     let config = &config;
-    let mut findings = Findings::default();
+    let chosen = origin.as_ref().map(|origin| choose(config, origin, options.at, &key)).transpose()?;
+    let location = origin.as_ref().map(|origin| &origin.location);
+    let backup = chosen.as_ref().map(|chosen| &chosen.download.0).or(options.backup.as_ref());
+    let has_blobs = chosen.as_ref().is_some_and(|chosen| chosen.has_blobs);
+    let blob_source = location.filter(|_| has_blobs).map(ToString::to_string);
+    let mut findings = Findings { blob_source, ..Findings::default() };
     let restored = bootstrap::restore(
         &config_for_new_incarnation(config)?,
-        backup,
-        (region, member),
+        backup.expect("a destination is read unless a file is given"),
+        (&options.region, options.member.as_ref()),
         &|cluster, addresses| running_nodes::check_restore(config, cluster, addresses),
         format_store(config),
-        |sealed| open_keys(keys, sealed),
-        &mut |view, batch| findings.prepare(config, view, batch),
+        |sealed| key.open(sealed),
+        &mut |view, batch| {
+            restore_source::record(config, location)?;
+            findings.prepare(config, view, batch)
+        },
     );
     let restored = restored.map_err(|error| fail(&error, &restore_hint(&error, is_drill)))?;
+    let summary = chosen.map(|chosen| chosen.description).unwrap_or_default() + &summary("restored", &restored, &findings);
     if is_drill {
-        return Ok(summary("restored", &restored, &findings) + &drill_steps(config));
+        return Ok(summary + &drill_steps(config));
     }
-    let mut text = summary("restored", &restored, &findings)
+    let mut text = summary
         + "warning: revocations since the backup are undone. Removed users, robots, operators and grants \
            are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
            `cluster-cli operator list`.\n"
@@ -128,21 +142,6 @@ fn restore_hint(error: &bootstrap::Error, is_drill: bool) -> String {
             format!("to replace its metadata and keep its blobs, stop the node, run {reset}, and retry")
         }
         _ => "fix the cause and retry; no other node was affected".to_owned(),
-    }
-}
-
-fn open_keys(options: &BackupKeys, sealed: Option<&[u8]>) -> Result<Vec<ClusterKey>, String> {
-    match (&options.key_file, sealed) {
-        (Some(file), Some(sealed)) => {
-            let key = ClusterKey::for_backup(&seal::read_file(file)?)
-                .map_err(|reason| format!("{}: {reason}", file.display()))?;
-            key.open_backup_section(sealed).ok_or_else(|| format!("its keys do not decrypt with {}", file.display()))
-        }
-        (Some(_), None) => Err("it holds no keys, or is truncated; try it without --key-file".to_owned()),
-        (None, Some(_)) if !options.without_keys => {
-            Err("it holds encrypted keys; add --key-file FILE, or --without-keys if that file is lost".to_owned())
-        }
-        (None, _) => Ok(Vec::new()),
     }
 }
 
@@ -204,9 +203,15 @@ fn summary(outcome: &str, recovered: &RecoveryReport, findings: &Findings) -> St
     if *uncommitted_entries > 0 {
         text += &format!("; the last {uncommitted_entries} may not have been acknowledged");
     }
-    match recovered.first_corrupt {
-        Some(first) => text += &format!("\nlost: revision {first}, which is corrupt here, and all after it\n"),
-        None => text += &format!("\nmissing: later writes, and blobs that only other {others} hold\n"),
+    match (recovered.first_corrupt, &findings.blob_source) {
+        (Some(first), _) => text += &format!("\nlost: revision {first}, which is corrupt here, and all after it\n"),
+        (None, Some(source)) => {
+            text += &format!(
+                "\nmissing: later writes\nThe node serves pulls while it copies the blobs. Keep {source} readable \
+                 until `cluster-cli status` no longer shows the restore.\n"
+            );
+        }
+        (None, None) => text += &format!("\nmissing: later writes, and blobs that only other {others} hold\n"),
     }
     if recovered.has_lost_keys {
         text += "not restored: the cluster's keys (`cluster-cli backup --key-file` includes them)\n";
@@ -221,8 +226,8 @@ fn summary(outcome: &str, recovered: &RecoveryReport, findings: &Findings) -> St
 fn drill_steps(config: &Config) -> String {
     let local = shell_word(&format!("unix:{}", socket(config)));
     format!(
-        "this is a drill: the node contacts nothing outside, keeps blobs only in storage.data, and takes no \
-         backups. No region can join it.\n\
+        "this is a drill: the node contacts nothing outside but its backup, keeps blobs only in storage.data, and \
+         takes no backups. No region can join it.\n\
          next: start this node, and always pass its socket, because the saved endpoints lead to the real cluster:\n{}\
          To end the drill, stop the node and delete {}.\n",
         step(&format!("cluster-cli status --endpoint {local}"), "here"),
@@ -251,9 +256,11 @@ fn next_steps(recovered: &RecoveryReport, findings: &Findings, config: &Config) 
         let join = join_command(&peer, address, &options, recovered.has_certificates);
         text += &step(&(join + if row.witness { " --witness" } else { "" }), &format!("in {}", row.name));
     }
-    text += "If blob stores are lost, load your exports with `cluster-cli import start restore --restore --from NEWEST \
-             --base FULL --wait`, and then run `cluster-cli import finish restore`.\n\
-             List the blobs that are missing:\n";
+    if findings.blob_source.is_none() {
+        text += "If blob stores are lost, load your exports with `cluster-cli import start restore --restore --from \
+                 NEWEST --base FULL --wait`, and then run `cluster-cli import finish restore`.\n";
+    }
+    text += "When all blobs are back, check that none is missing:\n";
     text += &step(&format!("cluster-cli verify --endpoint {local}"), "here");
     text +=
         "Nodes keep the blob files that this metadata does not know. Once you are sure that you need none of them:\n";

@@ -108,6 +108,7 @@ impl Server {
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         let import_sources = import::source::storage::NodeSources::new(config.storage.data.clone());
         import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());
+        import_sources.set_backup_destination(config.backup.location());
         Arc::new(Server {
             import_sources,
             import_bandwidth: import::NodeBandwidth::default(),

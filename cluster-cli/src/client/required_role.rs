@@ -29,7 +29,7 @@ fn requirement(command: &str, subcommand: &str) -> Option<Requirement> {
         ("token" | "leave" | "merge-region" | "operator" | "backup" | "sso" | "cert" | "role", _) => {
             Requirement::Key(Role::Own)
         }
-        ("user" | "upstream" | "import" | "mirror" | "signer" | "namespace", _) => Requirement::Operate,
+        ("user" | "upstream" | "import" | "restore" | "mirror" | "signer" | "namespace", _) => Requirement::Operate,
         _ => return None,
     })
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod render;
+pub(super) mod restore;
 
 use health::remotes::image;
 use proto::admin::change_import_request::Change;

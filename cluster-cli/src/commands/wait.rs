@@ -334,6 +334,11 @@ fn check_synced(cluster: &Cluster, scope: Option<&Scope>) -> Result<Option<Strin
             return Ok(Some(format!("{}: {}", node.member, damage.message)));
         }
     }
+    // Neither are the blobs that only a backup has.
+    let mut warnings = cluster.members().filter_map(|entry| entry.node()).flat_map(|node| &node.warnings);
+    if let Some(restore) = warnings.find(|warning| warning.code == "restore_running") {
+        return Ok(Some(restore.message.clone()));
+    }
     if cluster.is_checking_images() {
         return Ok(Some("the search for lost blobs has not finished".to_owned()));
     }

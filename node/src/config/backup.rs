@@ -31,7 +31,7 @@ impl Backup {
             profile: self.bucket_profile.clone(),
             account: self.bucket_account.clone(),
             virtual_hosted: self.bucket_virtual_hosted,
-            shared: false,
+            ..BucketConfig::default()
         })
     }
 

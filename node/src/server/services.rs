@@ -11,7 +11,7 @@ use runtime::TaskKind;
 use super::settings::{blobs_config, pull_log_settings, registry_config, replication_config};
 use super::{Server, storage_error};
 use crate::capacity::Capacity;
-use crate::{backup, cluster_cert, service_checks};
+use crate::{backup, cluster_cert, restore_source, service_checks};
 
 /// How often `replication.bandwidth_hours` is re-evaluated.
 const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
@@ -85,6 +85,22 @@ impl Server {
         Ok(blobs)
     }
 
+    /// After a restore or recovery, a backup supplies the blobs that no member holds.
+    async fn restore_blobs(&self, services: &Services) -> Result<(), bootstrap::Error> {
+        let reads = &services.metadata.reads;
+        let member = reads.local_view().and_then(|view| view.member(reads.identity().member)).map_err(storage_error)?;
+        if !reads.is_recovered() || member.is_some_and(|member| member.witness) {
+            return Ok(());
+        }
+        let config = self.config();
+        let opened = runtime::spawn_blocking(move || restore_source::open(&config)).await.map_err(storage_error)?;
+        if let Some((source, is_expected)) = opened.map_err(storage_error)? {
+            let _entered = self.transfers.enter();
+            services.replication.restore_from(source, is_expected);
+        }
+        Ok(())
+    }
+
     /// Starts the services that depend on consensus, and routes both listeners to them. `is_new_node` is true
     /// after an `init` or a `join`.
     pub(super) async fn start_services(
@@ -106,6 +122,7 @@ impl Server {
         }
         let blobs = self.open_store(&metadata).await?;
         let services = Arc::new(self.build_services(metadata, blobs, is_new_node));
+        self.restore_blobs(&services).await?;
         let Services { metadata, replication, registry, cache, .. } = &*services;
         let mut routes = tonic::service::Routes::builder();
         metadata.add_services(&mut routes);

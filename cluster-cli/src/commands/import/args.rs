@@ -207,7 +207,7 @@ pub(crate) struct ImportStart {
 
 /// Makes a path absolute, because the node has another working directory.
 fn source(text: &str) -> Result<String, String> {
-    if text.contains("://") || text.starts_with('/') {
+    if text.contains("://") || text.starts_with('/') || text.starts_with(super::restore::SOURCE_PREFIX) {
         return Ok(text.to_owned());
     }
     let path = std::fs::canonicalize(text).ok().and_then(|path| path.into_os_string().into_string().ok());

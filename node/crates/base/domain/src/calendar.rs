@@ -27,9 +27,30 @@ pub fn parse_rfc3339(text: &str) -> Option<u64> {
     u64::try_from(local.as_millis() - i128::from(pieces.to_numeric_offset()?.seconds()) * 1000).ok()
 }
 
+/// Parses a time that a user has typed: RFC 3339, a UTC time as [`format_utc`] writes it, or an age such as `3h`.
+/// A date alone is refused, because it could mean the start or the end of that day.
+pub fn parse_past_time(text: &str, now_ms: u64) -> Result<u64, &'static str> {
+    let utc = || parse_rfc3339(&format!("{}Z", text.strip_suffix(" UTC").unwrap_or(text)));
+    let age = || now_ms.checked_sub(crate::units::parse_duration_ms(text).ok()?);
+    let has_time_of_day = text.contains(':');
+    let parsed = if has_time_of_day { parse_rfc3339(text).or_else(utc) } else { age() };
+    parsed.ok_or("expected a UTC time such as '2027-01-15 08:00', 2027-01-15T09:00:00+01:00, or an age such as 3h")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn typed_time_is_utc_unless_it_has_an_offset() {
+        let day_ms = 86_400_000;
+        for text in ["1970-01-02 00:00", "1970-01-02 00:00:00 UTC", "1970-01-02T00:00Z", "1970-01-02T01:00+01:00", "2d"] {
+            assert_eq!(parse_past_time(text, 3 * day_ms), Ok(day_ms), "{text}");
+        }
+        for text in ["", "1970-01-02", "08:00", "3", "4d", "yesterday"] {
+            assert!(parse_past_time(text, 3 * day_ms).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn formats_any_time() {

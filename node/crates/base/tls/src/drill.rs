@@ -1,7 +1,7 @@
 //! Cuts the process of a restore drill off from everything outside.
 //!
 //! The switch is global so that no client can be built without it. The HTTP client and the connections to peers check
-//! it before they resolve a name.
+//! it before they resolve a name. Only the client that reads the drill's backup is exempt.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -35,6 +35,15 @@ static DEMOTED_AT: LazyLock<Mutex<LruCache<SocketAddr, Instant>>> =
 #[boxed]
 pub async fn connect(addresses: Vec<SocketAddr>, limit: Duration, mtu: Option<u16>) -> io::Result<TcpStream> {
     crate::drill::permit_outbound()?;
+    connect_unchecked(addresses, limit, mtu).await
+}
+
+/// For a caller that has checked whether a drill forbids the connection.
+pub(crate) async fn connect_unchecked(
+    addresses: Vec<SocketAddr>,
+    limit: Duration,
+    mtu: Option<u16>,
+) -> io::Result<TcpStream> {
     race(addresses, |address| within(limit, open(address, mtu))).await
 }
 

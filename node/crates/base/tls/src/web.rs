@@ -95,6 +95,12 @@ where
         WebClient::from_parts(client, Proxies::from_env(), None)
     }
 
+    /// Like [`WebClient::new`], but it also works in a restore drill. Only for reading the backup that is restored.
+    pub fn for_restore(client: Option<Client>) -> WebClient<B> {
+        let transport = Transport { is_for_restore: true, ..Transport::new(client, Proxies::from_env(), None) };
+        WebClient(Arc::new(transport), PhantomData)
+    }
+
     /// Like [`WebClient::new`], but `resolve` looks up each host and may reject it, as a protection against SSRF.
     ///
     /// A direct connection goes to exactly the returned addresses. IP literals and proxied hosts are checked for each
@@ -118,7 +124,7 @@ where
     }
 
     fn from_parts(tls: Option<Client>, proxies: Proxies, filter: Option<AddressFilter>) -> WebClient<B> {
-        WebClient(Arc::new(Transport { tls, proxies, filter, clients: Default::default() }), PhantomData)
+        WebClient(Arc::new(Transport::new(tls, proxies, filter)), PhantomData)
     }
 
     /// Sends a request. The caller sets the deadline, with [`resolver::timeout`].
@@ -143,11 +149,18 @@ struct Transport {
     filter: Option<AddressFilter>,
     /// Built on first use: direct, through `HTTP_PROXY`, and through `HTTPS_PROXY`.
     clients: [OnceLock<Pool<Connector, WebBody>>; 3],
+    is_for_restore: bool,
 }
 
 impl Transport {
+    fn new(tls: Option<Client>, proxies: Proxies, filter: Option<AddressFilter>) -> Transport {
+        Transport { tls, proxies, filter, clients: Default::default(), is_for_restore: false }
+    }
+
     async fn send(&self, mut request: Request<WebBody>) -> Result<Response<WebBody>, WebError> {
-        crate::drill::permit_outbound().map_err(WebError::unsent)?;
+        if !self.is_for_restore {
+            crate::drill::permit_outbound().map_err(WebError::unsent)?;
+        }
         // The checks and the connection must agree on the host, however it is spelled.
         let url = &Url::parse(&request.uri().to_string()).map_err(WebError::unsent)?;
         if !["http", "https"].contains(&url.scheme()) {

@@ -5,6 +5,7 @@ mod adopt;
 #[cfg(feature = "simulated")]
 mod applied_index;
 mod backup;
+mod backup_file;
 mod compact;
 mod crash_marker;
 mod dump;
@@ -42,6 +43,7 @@ pub use self::adopt::adopt_store;
 #[cfg(feature = "simulated")]
 pub use self::applied_index::applied_index;
 pub use self::backup::Backup;
+pub use self::backup_file::{BackupState, read_sealed_keys};
 pub use self::compact::{CompactedFile, compact};
 pub use self::crash_marker::record_panic;
 pub use self::dump::{LogPayload, LogRecord, dump};

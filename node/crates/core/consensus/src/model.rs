@@ -29,7 +29,7 @@ pub use timing::Timing;
 pub use traffic::{ChannelClass, PathMtu, SnapshotStats};
 
 pub(crate) use disk::{IoProgress, ignore_not_found};
-pub(crate) use free_space::FreeSpace;
+pub(crate) use free_space::{FreeSpace, free_bytes};
 pub(crate) use node_command::reset_step;
 pub use node_command::{node_command, set_node_command};
 pub(crate) use node_status::{StateHash, format_nodes, rejoin_command, rejoin_hint};

@@ -142,7 +142,9 @@ impl Blobs {
             lookup_cache::blob(view, key, || find_reusable_in(view, repository, &digest, store))
         };
         let (found, as_of) = self.metadata.lookup_of(ReadTarget::Blob(repository, &digest), options, find).await?;
-        let (row, local_replica) = found.ok_or_else(|| unknown(repository, digest, as_of))?;
+        let Some((row, local_replica)) = found else {
+            return Box::pin(self.find_in_backup(repository, digest, as_of)).await;
+        };
         let info = BlobInfo { row, as_of };
         // Local reads must not contact other nodes, and stale reads must not return 404.
         let may_return_not_found = options.consistency != Some(Consistency::Local) && !as_of.stale;
@@ -152,6 +154,24 @@ impl Blobs {
         }
         // Boxed, so that the common case does not have to move a large future.
         Box::pin(self.hide_if_corrupt(repository, digest, options, info)).await
+    }
+
+    /// During a restore, a blob can be pulled before it has a replica. A manifest that needs it then waits for one.
+    async fn find_in_backup(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        as_of: AsOf,
+    ) -> Result<BlobInfo, ReadError> {
+        let find = |view: View| if has_lasting_entry(&view, repository, &digest)? { view.blob(&digest) } else { Ok(None) };
+        let reads = &self.metadata.reads;
+        if reads.is_recovered()
+            && let Some(row) = reads.local_view().and_then(find).map_err(ReadFault::from)?
+            && self.replication.find_source(digest).await.is_ok()
+        {
+            return Ok(BlobInfo { row, as_of });
+        }
+        Err(unknown(repository, digest, as_of))
     }
 
     /// Clients skip the upload of a blob that HEAD finds, so this hides a blob whose last replica is corrupt.

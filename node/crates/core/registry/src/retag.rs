@@ -13,6 +13,7 @@ use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, MemberId, Reference, RepositoryName, Revision, Tag};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use replication::handle::ResponseDeadline;
 use runtime::clock::{self, Instant};
 use state::View;
 use state::command::{Command, Promotion, Proposal, ProposalSource, PutManifest};
@@ -107,18 +108,7 @@ impl Manifests {
     #[boxed]
     pub async fn retag(&self, request: &Request, origin: &Origin) -> Result<Report, Error> {
         let started = clock::now();
-        let view = if origin.is_dry_run {
-            self.metadata.reads.local_view()?
-        } else {
-            self.metadata.view(ReadConsistency::Linearizable, None).await?
-        };
-        let member = self.metadata.reads.identity().member;
-        let work = {
-            let request = request.clone();
-            let origin = origin.clone();
-            move || prepare(view, &request, &origin, member)
-        };
-        let (Plan { blobs, stages, last, report }, denial) = blocking(work).await??;
+        let (Plan { blobs, stages, last, report }, denial) = Box::pin(self.prepare(request, origin, started)).await?;
         if let Some(denial) = Box::pin(self.gate_denial(request, origin, report.digest, denial)).await? {
             if !origin.is_dry_run && denial.as_block().is_none() {
                 self.gates.count_refused_promotion();
@@ -142,6 +132,33 @@ impl Manifests {
         }
         let revision = self.put_copy(&Self::with_source(request, origin, false), last, started).await?;
         Ok(Report { revision, ..report })
+    }
+
+    async fn prepare(
+        &self,
+        request: &Request,
+        origin: &Origin,
+        started: Instant,
+    ) -> Result<(Plan, Option<GateDenial>), Error> {
+        let deadline = ResponseDeadline::from(started + self.metadata.wait_max());
+        loop {
+            let view = if origin.is_dry_run {
+                self.metadata.reads.local_view()?
+            } else {
+                self.metadata.view(ReadConsistency::Linearizable, None).await?
+            };
+            let member = self.metadata.reads.identity().member;
+            let work = {
+                let request = request.clone();
+                let origin = origin.clone();
+                move || prepare(view, &request, &origin, member)
+            };
+            let prepared = blocking(work).await?;
+            let Err(Error::Refused { refusal, .. }) = &prepared else { return prepared };
+            if !self.restore_missing(&request.source, refusal, &deadline).await.map_err(|_| Error::Unfinished)? {
+                return prepared;
+            }
+        }
     }
 
     fn with_source(request: &Request, origin: &Origin, is_part: bool) -> Origin {

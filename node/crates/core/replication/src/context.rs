@@ -16,6 +16,7 @@ pub(crate) mod cluster;
 mod link_network;
 mod nodes;
 pub(crate) mod residency;
+mod restore;
 pub(crate) mod stand_ins;
 mod traces;
 mod unrecorded;
@@ -25,6 +26,7 @@ use blobs::handle::{SessionKey, UploadReader};
 use cluster::Cluster;
 use link_network::LinkNetwork;
 use nodes::NodeCache;
+use restore::RestoreState;
 use traces::BlobTraces;
 use unrecorded::UnrecordedFiles;
 
@@ -49,6 +51,7 @@ pub(crate) struct Context {
     /// The blobs that this node was asked to hold as a stand-in.
     pub(crate) handoffs: Arc<RecentSet<Digest>>,
     pub(crate) open_uploads: Arc<WeakTable<SessionKey, OpenUpload>>,
+    pub(crate) restore: Arc<RestoreState>,
     nodes: Arc<NodeCache>,
     started: Instant,
 }
@@ -70,6 +73,7 @@ impl Context {
             slow_nodes: Arc::default(),
             handoffs: Arc::default(),
             open_uploads: Arc::default(),
+            restore: Arc::default(),
             started: clock::now(),
         }
     }
@@ -79,10 +83,13 @@ impl Context {
         self.config.wide_area.as_deref().filter(|_| self.cluster.is_wide_area()).unwrap_or(&self.config)
     }
 
-    /// [`Cluster::blob_info`], in which a stand-in wants the blobs that it was asked to hold.
+    /// [`Cluster::blob_info`], in which a stand-in wants the blobs that it was asked to hold, and a restoring node
+    /// those that no member holds.
     pub(crate) fn blob_info(&self, digest: &Digest) -> Result<BlobInfo, state::view::Error> {
         let info = self.cluster.blob_info(digest)?;
-        Ok(BlobInfo { is_handoff: info.blob.is_some() && !info.is_local() && self.handoffs.contains(digest), ..info })
+        let is_missing = info.blob.is_some() && !info.is_local();
+        let is_handoff = is_missing && (self.handoffs.contains(digest) || info.holders.is_empty() && self.is_restoring());
+        Ok(BlobInfo { is_handoff, ..info })
     }
 
     /// [`Cluster::nodes`], from a cache.

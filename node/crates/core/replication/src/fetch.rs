@@ -2,6 +2,7 @@
 //! client's pull, or by the member that received the upload.
 
 pub(crate) mod backlog;
+pub(crate) mod backups;
 mod commit;
 pub(crate) mod deferred;
 mod fair_queue;

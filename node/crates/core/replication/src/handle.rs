@@ -30,12 +30,13 @@ pub use crate::durability::ResponseDeadline;
 pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 pub use crate::fetch::deferred::DeferredFetch;
 use crate::fetch::fetcher::Fetcher;
-use crate::fetch::{backlog, progress};
+use crate::fetch::{backlog, backups, progress};
 use crate::gc::collector;
 pub use crate::gc::collector::GcSchedule;
 use crate::handoff::StandInKeeper;
 pub use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
+pub use crate::model::backup::{BackupBlob, BackupSource, RestoreProgress};
 use crate::model::config::Config;
 pub use crate::model::error::FetchError;
 pub use crate::model::findings::{
@@ -55,7 +56,7 @@ use crate::residency::Sweeper;
 use crate::serve::{ServeState, background, presign, reader, server};
 pub use crate::staged_copies::CopyOwner;
 use crate::watermark::WatermarkMonitor;
-use crate::{backfill, deletion_guard, reconcile, staged_copies};
+use crate::{backfill, deletion_guard, reconcile, restore, staged_copies};
 
 /// Transfer statistics for one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -249,6 +250,47 @@ impl Handle {
         supervise(tasks, "anti-entropy", comparer, reconcile::anti_entropy::run);
         supervise(tasks, "scrub", services.scrubber.clone(), Scrubber::run);
         Handle { services: services.into(), deletion_guard: deletion_guard.into() }
+    }
+
+    /// Reads the blobs that no member holds from a backup, and copies them all in the background. With `is_expected`,
+    /// the status shows the restore before those blobs are counted.
+    pub fn restore_from(&self, source: Arc<dyn BackupSource>, is_expected: bool) {
+        let context = &self.services.context;
+        *context.restore.progress.lock() =
+            is_expected.then(|| RestoreProgress { source: source.name(), ..RestoreProgress::default() });
+        *context.restore.source.lock() = Some(source);
+        supervise(&context.tasks, "restore", self.clone(), |handle| async move {
+            let token = handle.services.context.tasks.token();
+            token.run_until_cancelled(handle.restore_all()).await;
+        });
+    }
+
+    async fn restore_all(&self) {
+        let metadata = &self.deletion_guard.metadata;
+        // Until then, the state lists the stores of the lost nodes, and not the replicas that this store already has.
+        metadata.writes.wait_for_claim().await;
+        self.deletion_guard.adopted.cancelled().await;
+        while metadata.reads.is_recovering().unwrap_or(true) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        restore::run(&self.services.fetcher).await;
+    }
+
+    /// `None` unless this node is copying blobs from a backup.
+    pub fn restore_progress(&self) -> Option<RestoreProgress> {
+        self.services.context.restore.progress.lock().clone()
+    }
+
+    /// Succeeds if a member holds the blob, or a node can read it from a backup. `NoHolder` means that it is lost.
+    #[boxed]
+    pub async fn find_source(&self, digest: Digest) -> Result<(), FetchError> {
+        backups::find_source(&self.services.fetcher, digest).await
+    }
+
+    /// Fetches blobs that only a backup has. True once all have a replica. The caller sets the deadline.
+    #[boxed]
+    pub async fn restore_blobs(&self, digests: &[Digest]) -> bool {
+        restore::restore_for_client(&self.services.fetcher, digests).await
     }
 
     /// Registers the blob gRPC service for the node's peer listener.
@@ -532,6 +574,8 @@ impl Handle {
             bytes: received.get(&node).copied().unwrap_or(0),
             link: context.links.status(node),
         };
+        // This node is its own source while it reads a backup.
+        let sources = peers.sources().into_keys().filter(|node| *node != context.cluster.node());
         Progress {
             fetches: counters.running.load(Ordering::Relaxed),
             fetched_bytes: received.values().sum(),
@@ -542,7 +586,7 @@ impl Handle {
             failures: counters.failures.load(Ordering::Relaxed),
             corrupt: health.corrupt_count(),
             rate: f64::from_bits(counters.rate_bits.load(Ordering::Relaxed)),
-            sources: peers.sources().into_keys().map(|node| (node, link(node))).collect(),
+            sources: sources.map(|node| (node, link(node))).collect(),
             confirm_loss: health.needs_confirmation(),
             restarts: context.tasks.restarts(),
             suspects: context.blobs.suspects().into_iter().map(|(digest, _)| digest).collect(),

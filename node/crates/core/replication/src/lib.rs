@@ -11,6 +11,7 @@
 //! ```text
 //! handle                     public API; starts the workers
 //! reconcile, backfill, gc    anti-entropy and scrub; filling a new member; garbage collection
+//! restore                    fetches the blobs that no member holds from a backup
 //! bucket_parts               reports what former members have left in a shared bucket
 //! deletion_guard             decides whether a file may be deleted, or a member may leave
 //! watermark                  detects that the metadata or the store has gone backwards
@@ -46,6 +47,7 @@ mod peers;
 mod reconcile;
 mod report;
 mod residency;
+mod restore;
 mod serve;
 mod staged_copies;
 mod watermark;

@@ -1,5 +1,6 @@
 //! Types shared by this crate's modules. They start no tasks and do no I/O.
 
+pub(crate) mod backup;
 pub(crate) mod chain;
 pub(crate) mod config;
 pub(crate) mod error;

@@ -11,5 +11,6 @@ pub(crate) mod harness;
 mod priority;
 mod pull_cache;
 mod push;
+mod restore;
 mod siblings;
 mod wan;

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! schedule            the background task
+//! restore             supplies a restored node with blobs
 //! metadata            writes the snapshot and its list of blobs
 //! prune               deletes the blobs that no backup needs
 //! transfer            makes a backup complete: sends new blobs, and replaces damaged ones
@@ -36,6 +37,7 @@ mod name;
 mod plan;
 mod prune;
 mod reader;
+mod restore;
 mod schedule;
 mod send;
 mod snapshot;
@@ -51,6 +53,7 @@ pub use list::{BlobList, BlobRef};
 pub use locks::Pin;
 pub use name::{BackupName, Series};
 pub use reader::{BlobReader, Condition};
+pub use restore::RestoreSource;
 pub use schedule::start;
 pub use source::{Eligibility, Host};
 pub use status::{Settings, Status};

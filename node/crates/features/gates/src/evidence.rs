@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use itertools::Itertools as _;
 use registry::ReadFault;
 use registry::read::blocking;
+use replication::handle::FetchError;
 use runtime::clock::{self, Instant};
 use scans::Findings;
 use signatures::{Refusal, SignerError};
@@ -190,7 +191,12 @@ impl Gates {
         Ok(gathered)
     }
 
-    async fn read_layer(&self, layer: Layer, deadline: Instant) -> (Layer, Option<Vec<u8>>) {
+    async fn read_layer(&self, mut layer: Layer, deadline: Instant) -> (Layer, Option<Vec<u8>>) {
+        // During a restore, a layer without a replica may still be in the backup.
+        let source = tokio::time::timeout_at(deadline, self.replication.find_source(layer.candidate.blob));
+        if layer.blob.is_ok() && matches!(source.await, Ok(Err(FetchError::NoHolder { .. }))) {
+            layer.blob = Err(layers::ABSENT.to_owned());
+        }
         let body = match layer.blob.clone() {
             Ok(blob) => self.read_start(layer.candidate.blob, blob, u64::MAX, deadline).await,
             Err(_) => None,

@@ -10,6 +10,7 @@ use state::view::{self, View, tag_subject};
 
 use crate::image::Image;
 
+pub(crate) const ABSENT: &str = "the repository does not have its layer";
 /// For one page. A request verifies only the first page.
 const LAYERS_MAX: usize = 64;
 const MANIFESTS_MAX: usize = 1024;
@@ -88,10 +89,10 @@ fn locate(
     candidate: Candidate,
 ) -> Result<Layer, view::Error> {
     // A sparse manifest can name any digest, and a reason would quote from another tenant's blob.
-    let is_available = view.contains_blob(repository, &candidate.blob)? && !view.holders(&candidate.blob)?.is_empty();
+    let is_available = view.contains_blob(repository, &candidate.blob)?;
     let blob = match (candidate.check_size(), view.blob(&candidate.blob)?.filter(|_| is_available)) {
         (Err(refusal), _) => Err(refusal.to_string()),
-        (Ok(()), None) => Err("the repository does not have its layer".to_owned()),
+        (Ok(()), None) => Err(ABSENT.to_owned()),
         (Ok(()), Some(blob)) if blob.size > BLOB_BYTES_MAX => Err(Refusal::TooLarge { size: blob.size }.to_string()),
         (Ok(()), Some(blob)) => Ok(blob),
     };

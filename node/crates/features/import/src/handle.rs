@@ -1,5 +1,6 @@
 //! The operator's view of imports. Changes only record a request, which a worker then carries out.
 
+mod compare_backup;
 mod cutover;
 mod resume;
 mod start;

@@ -35,12 +35,15 @@ pub(crate) struct Services {
 
 /// True for a path or a bucket, as opposed to a registry.
 pub(crate) fn is_storage(location: &str) -> bool {
-    location.starts_with(['/', '.']) || location.starts_with("s3://")
+    location.starts_with(['/', '.']) || ["s3://", "gs://", "az://"].iter().any(|scheme| location.starts_with(scheme))
 }
 
 impl Services {
     pub(crate) async fn open(&self, job: &Job) -> Result<Arc<dyn Source>, Failure> {
         let (remote, options) = (&job.row.remote, &job.settings.options);
+        if let Some(backup) = self.sources.open_backup(self.reads.identity().cluster, &remote.url).await? {
+            return Ok(backup);
+        }
         if is_storage(&remote.url) {
             let default_repository = options.repositories.first().unwrap_or(&job.row.name);
             let mut source = self.sources.open(&remote.url, default_repository).await?;

@@ -1,10 +1,12 @@
-//! What an import reads from: a registry, an OCI layout, or the storage of CNCF distribution.
+//! What an import reads from: a registry, an OCI layout, the storage of CNCF distribution, or a backup.
 //!
 //! Sources are untrusted. The caller validates every name, and hashes every manifest and blob.
 
 pub(crate) mod remote;
 pub(crate) mod series;
 pub mod storage;
+
+use std::sync::Arc;
 
 use archive::provenance::Provenance;
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use upstream::{HistoryCheck, HistoryMark};
 
+use self::storage::LoadedBackup;
 use crate::failure::Failure;
 
 /// Maximum repositories in a source.
@@ -77,6 +80,11 @@ pub trait Source: Send + Sync {
 
     /// Set if the source is an export of a Longshore cluster.
     fn provenance(&self) -> Option<&Provenance> {
+        None
+    }
+
+    /// Set if the source is a backup of this cluster.
+    fn backup(&self) -> Option<&Arc<LoadedBackup>> {
         None
     }
 

@@ -12,5 +12,6 @@ pub mod merge;
 pub mod overview;
 mod protections;
 pub mod regions;
+mod restore;
 pub mod status;
 pub mod sync;

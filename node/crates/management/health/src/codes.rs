@@ -145,6 +145,9 @@ problem_codes! {
                 "Replace the certificate files, or check a managed certificate with `cluster-cli cert show`.";
         SecretLost = "secret_lost": "A secret or key was not restored from a backup.",
             "A secret was not restored" => "Replace the secret or key.";
+        RestoreFailing = "restore_failing": "The node cannot copy blobs from the backup that it restores.",
+            "The restore is failing" =>
+                "Check that the node can read the backup, and that its blob store has space. It retries by itself.";
         LoginRejected = "login_rejected": "Another registry rejects the login of an upstream, an import or a mirror.",
             "Another registry rejects the login" =>
                 "Cached and copied images stay. Set the login again with `--replace --username NAME`.";
@@ -180,6 +183,8 @@ problem_codes! {
         DeletionDeferred = "deletion_deferred": "Files are kept because their other replicas are not confirmed.",
             "Replicas are kept for other regions" =>
                 "Start or repair the regions that should store them. The deletion then continues.";
+        RestoreRunning = "restore_running": "The node copies blobs from a backup, and serves pulls meanwhile.",
+            "Blobs are being restored" => "Keep the backup readable until the restore has finished.";
         RestoreUnconfirmed = "restore_unconfirmed": "Unknown files are kept until an operator confirms their deletion.",
             "The restore is not confirmed" =>
                 "Check that the right backup was restored, then run `cluster-cli recover --confirm`.";
@@ -349,7 +354,7 @@ and messages may change. A new release may add codes.
 
 | Source | Field | Contents |
 | --- | --- | --- |
-| `GET /readyz` | `problems` | All problems except warnings, `backup_failing`, `certificate_invalid`, `secret_lost` and `split_brain` |
+| `GET /readyz` | `problems` | All problems except warnings, `backup_failing`, `certificate_invalid`, `restore_failing`, `secret_lost` and `split_brain` |
 | Admin API, `NodeStatus` | `problems`, `warnings` | The problems and warnings that one node reports |
 | Admin API, `ClusterStatus` | `write_problem` | Why the cluster refuses writes |
 

@@ -79,7 +79,7 @@ impl Connector {
         for address in addresses.iter_mut().filter(|address| address.port() == 0 || url.port().is_some()) {
             address.set_port(url.port_u16().unwrap_or(if is_encrypted(url) { 443 } else { 80 }));
         }
-        let stream = tcp::connect(addresses, STEP_TIMEOUT, None).await?;
+        let stream = tcp::connect_unchecked(addresses, STEP_TIMEOUT, None).await?;
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE).with_retries(3);
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
         if is_encrypted(url) { self.start_tls(url, Stream::new(stream)).await } else { Ok(Stream::new(stream)) }

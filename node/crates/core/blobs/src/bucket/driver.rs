@@ -212,6 +212,8 @@ pub struct BucketConfig {
     pub ca_file: Option<PathBuf>,
     /// Allows several regions to store blobs under the same prefix. Siblings always do.
     pub shared: bool,
+    /// The bucket has the backup that is being restored, so even a drill may contact it.
+    pub is_restore_source: bool,
 }
 
 impl BucketConfig {

@@ -8,7 +8,6 @@ mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
@@ -22,6 +21,7 @@ use state::{Batch, rows};
 use tls::ClusterKey;
 
 use self::selection::{foreign_store_error, select_member};
+use super::backup_file::{Trailer, read_verified_trailer};
 use super::compact::{ensure_stopped, lock_databases};
 use super::files::{log_path, open_log, open_state, read_identity_header, state_path, storage_error};
 use super::identity_file::{self, IdentityFile};
@@ -284,7 +284,7 @@ pub fn restore(
     ensure_not_member(config)?;
     let refused = |detail: String| Error::Refused { detail: format!("{}: {detail}", backup.display()) };
     let Trailer { state_bytes, hash, sealed_keys } =
-        read_trailer(backup).map_err(|error| refused(error.to_string()))?;
+        read_verified_trailer(backup).map_err(|error| refused(error.to_string()))?;
     let cluster_keys = open_keys(sealed_keys.as_deref()).map_err(refused)?;
     let marker = config.data.join(RESTORE_MARKER);
     if !marker.exists()
@@ -336,26 +336,6 @@ pub fn restore(
 
 /// Marks a restore in progress, so that a retry may overwrite its files.
 const RESTORE_MARKER: &str = "restoring";
-
-/// The data that follows the state in a backup.
-struct Trailer {
-    state_bytes: u64,
-    hash: [u8; 32],
-    sealed_keys: Option<Vec<u8>>,
-}
-
-fn read_trailer(backup: &Path) -> std::io::Result<Trailer> {
-    /// Enough for the hash plus the largest key section.
-    const TAIL_BYTES: u64 = 128 * 1024;
-    let (mut file, mut tail) = (File::open(backup)?, Vec::new());
-    let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
-    file.take(TAIL_BYTES).read_to_end(&mut tail)?;
-    let (rest, sealed_keys) = ClusterKey::split_backup_section(&tail).unzip();
-    let Some((state, hash)) = rest.unwrap_or(&tail).split_last_chunk() else {
-        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "the file is too short to be a backup"));
-    };
-    Ok(Trailer { state_bytes: start + state.len() as u64, hash: *hash, sealed_keys: sealed_keys.map(<[u8]>::to_vec) })
-}
 
 /// The identity moves last. After an interruption, startup then reports which file is missing.
 const METADATA_FILES: &[&str] =

@@ -85,6 +85,11 @@ impl Reads {
         self.reader.raft_node.incarnation.0 > state::level::MIGRATED_INCARNATION
     }
 
+    /// True from the start after `recover` or `restore` until the state no longer lists the lost nodes.
+    pub fn is_recovering(&self) -> Result<bool, view::Error> {
+        Ok(self.local_view()?.meta()?.is_some_and(|meta| meta.incarnation < self.reader.raft_node.incarnation.0))
+    }
+
     pub fn data_directory(&self) -> &std::path::Path {
         &self.reader.raft_node.config.data
     }

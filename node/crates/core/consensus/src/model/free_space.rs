@@ -16,7 +16,7 @@ const PAUSE_BYTES_RANGE: (u64, u64) = (32 * 1024 * 1024, 48 * 1024 * 1024);
 const RESUME_BYTES: u64 = limits::RESERVE_BYTES_MIN;
 
 /// Returns `None` if the query fails. The next write then reports the real error.
-fn free_bytes(dir: &Path) -> Option<u64> {
+pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
     let stat = rustix::fs::statvfs(dir).ok()?;
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }

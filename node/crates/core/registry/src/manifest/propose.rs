@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use blobs::handle::TenantId;
+use boxed::boxed;
 use consensus::Origin;
 use domain::role::robot_owner;
 use domain::{Digest, RepositoryName, Revision};
@@ -110,9 +111,36 @@ impl Manifests {
                         digests.push(current);
                     }
                 }
+                other if self.restore_missing(&repository, &other, &response).await? => {}
                 other => return Ok(Err(other)),
             }
         }
+    }
+
+    /// True if a refusal was only about blobs of the repository that a restore had not reached, and has now copied.
+    #[boxed]
+    pub(crate) async fn restore_missing(
+        &self,
+        repository: &RepositoryName,
+        refusal: &Refusal,
+        response: &ResponseDeadline,
+    ) -> Result<bool, PutError> {
+        let Refusal::UnknownDigests { digests } = refusal else { return Ok(false) };
+        let is_linked = |digest: &Digest| {
+            self.metadata.reads.local_view().and_then(|view| view.contains_blob(repository, digest)).unwrap_or(false)
+        };
+        if !self.metadata.reads.is_recovered() || !digests.iter().all(is_linked) {
+            return Ok(false);
+        }
+        let mut restoring = std::pin::pin!(self.replication.restore_blobs(digests));
+        while !response.is_due(clock::now()) {
+            if let Ok(is_restored) = tokio::time::timeout(BACKOFF_INITIAL, &mut restoring).await {
+                return Ok(is_restored);
+            }
+        }
+        let causes = "they are being restored from the backup".to_owned();
+        let lack = MissingReplicas { missing: digests.len(), have: 0, need: 1, is_within_region: false, causes };
+        Err(PutError::Replicating(lack))
     }
 
     fn response_deadline(&self, wait_policy: &WaitPolicy, started: Instant) -> ResponseDeadline {

@@ -1,7 +1,7 @@
 //! A narrow interface to `consensus` and the replicated state. It lets fetches, reads and reports be tested with real
 //! blob stores but without Raft.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use blobs::handle::BucketSection;
@@ -21,7 +21,7 @@ use crate::metadata::Metadata;
 use crate::model::config::{FAIR_QUEUE_BLOBS_MAX, FAIR_QUEUE_REPOSITORIES_MAX};
 use crate::model::metadata::{
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, PeerName, ReplicaCount, ReplicaTargets,
-    SharedBucketReplica, Shortfall,
+    SharedBucketReplica, Shortfall, UnheldPage,
 };
 use crate::model::order::chain_position;
 use crate::model::receivers::Receivers;
@@ -62,6 +62,12 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     ) -> Result<Vec<(rows::BacklogEntry, HolderStatus)>>;
     /// Scans the blobs after `last` that a backfill has not reached. Skips wanted blobs, which `backlog` covers.
     fn scan_beyond_cursor(&self, last: Option<&Digest>, limit: usize) -> Result<BackfillScanPage>;
+    /// Scans the blobs after `last` for those that are referenced, but have no replica.
+    fn unheld(&self, last: Option<&Digest>, limit: usize) -> Result<UnheldPage>;
+    /// The number of all blobs, and their size in bytes.
+    fn blob_totals(&self) -> Result<(u64, u64)>;
+    /// True if the cluster has ever been restored or recovered.
+    fn is_recovered(&self) -> bool;
     /// Finds the digests that will not meet `requirement` once the local log is applied. Chooses stand-ins in the
     /// given `order`.
     fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement, order: &[NodeId])
@@ -291,6 +297,32 @@ impl Cluster for Metadata {
         }
         result.last = page.last().map(|(digest, _)| *digest).filter(|_| page.len() == limit);
         Ok(result)
+    }
+
+    fn unheld(&self, last: Option<&Digest>, limit: usize) -> Result<UnheldPage> {
+        let view = self.reads.local_view()?;
+        let stores: BTreeSet<_> = view.stores()?.iter().filter(|store| store.open).map(|store| store.id).collect();
+        for store in &stores {
+            if view.has_every_blob(*store)? {
+                return Ok(UnheldPage::default());
+            }
+        }
+        let (outside, last) = view.blobs_outside(&stores, last, limit)?;
+        let mut blobs = Vec::new();
+        for digest in outside {
+            if view.holders(&digest)?.is_empty() {
+                blobs.extend(view.blob(&digest)?.filter(|blob| blob.references > 0).map(|blob| (digest, blob.size)));
+            }
+        }
+        Ok(UnheldPage { blobs, last })
+    }
+
+    fn blob_totals(&self) -> Result<(u64, u64)> {
+        self.reads.local_view()?.blob_totals()
+    }
+
+    fn is_recovered(&self) -> bool {
+        self.reads.is_recovered()
     }
 
     fn shortfall(

@@ -37,13 +37,15 @@ pub(crate) struct Source {
     pub(crate) path: FetchPath,
     /// The node is a sibling that stores the blob in the shared bucket, so this one does not.
     pub(crate) stores_for_region: bool,
+    /// The node reads the blob from its backup.
+    pub(crate) is_backup: bool,
 }
 
 impl Source {
     /// A holder, or a relay in another region.
     pub(crate) fn other(fetcher: &Fetcher, node: NodeId) -> Self {
         let path = if fetcher.context.is_sibling(node) { FetchPath::SiblingReplica } else { FetchPath::Outside };
-        Source { node, path, stores_for_region: false }
+        Source { node, path, stores_for_region: false, is_backup: false }
     }
 
     /// The part of a request that makes a sibling get the blob for this node.
@@ -102,7 +104,8 @@ pub(crate) async fn choose(
         });
         if let Some(first) = first {
             let stores_for_region = first.will_store_for_region();
-            return Choice::Sibling(Source { node: first.peer.node, path: FetchPath::SiblingFetch, stores_for_region });
+            let path = FetchPath::SiblingFetch;
+            return Choice::Sibling(Source { node: first.peer.node, path, stores_for_region, is_backup: false });
         }
         if !is_patient || !has_slow_sibling {
             return Choice::Outside;

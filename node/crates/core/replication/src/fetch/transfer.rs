@@ -1,8 +1,8 @@
 //! Transfers one blob from its holders into a staging file, chunk by chunk, and then into the store.
 //!
 //! A transfer buffers at most one chunk and one message. After an error it resumes from the verified offset with the
-//! next holder. If all holders fail without progress, the fetch fails and the staging file is kept for the next
-//! attempt.
+//! next holder, or with a backup. If all fail without progress, the fetch fails and the staging file is kept for the
+//! next attempt.
 //!
 //! The link from a source sends urgent bytes first. Because several links share this node's downlink, background
 //! transfers also yield between chunks (see `InflightFetches::should_yield`). Under a bandwidth limit, they request
@@ -19,6 +19,7 @@ use runtime::{TaskKind, clock};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::info;
 
+use super::backups;
 use super::commit::{
     AttemptError, StoredReplica, finish_fetch, is_unwanted, local_error, open_staging, should_pause, single_chunk_hash,
     store_staged,
@@ -80,17 +81,15 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
     let source = loop {
         let (info, _) = fetcher.health.blob_info(&digest)?;
         fetch.set_wanted(info.is_wanted());
-        if info.holders.is_empty() {
-            return Err(FetchError::NoHolder { digest });
-        }
         let Some(source) = choose_source(fetcher, fetch, &info, &failover, is_old, preferred).await else {
-            let failed = failover.error(digest, |node| fetcher.context.cluster.peer_name(node).member);
-            let Some(pause) = failover.next_round(fetch.written() > 0) else { return Err(failed) };
+            let failed = backups::give_up(fetcher, digest, &info, &failover);
+            let may_recover = !matches!(failed, FetchError::NoHolder { .. });
+            let Some(pause) = failover.next_round(may_recover && fetch.written() > 0) else { return Err(failed) };
             tokio::time::sleep(pause).await;
             continue;
         };
         let before = fetch.written();
-        let relay = !info.holders.contains(&source.node);
+        let relay = !source.is_backup && !info.holders.contains(&source.node);
         fetch.set_path(source.path);
         let attempt = fetch_from(fetcher, fetch, &mut incoming, source, relay, resumes);
         let result = fetch.preempted.run_until_cancelled(attempt).await;
@@ -161,6 +160,9 @@ async fn choose_source(
     preferred: Option<NodeId>,
 ) -> Option<Source> {
     let digest = fetch.digest;
+    if info.holders.is_empty() {
+        return backups::choose(fetcher, info, failover, purpose(fetch));
+    }
     match siblings::choose(fetcher, digest, info, failover, purpose(fetch)).await {
         Choice::Sibling(source) => return Some(source),
         Choice::TryLater => return None,
@@ -175,7 +177,8 @@ async fn choose_source(
         None
     };
     let ordered = fetcher.rank_sources(&digest, fetch.blob.size, preferred.or(relay), &info.holders);
-    failover.next_untried(ordered).map(|node| Source::other(fetcher, node))
+    let holder = failover.next_untried(ordered).map(|node| Source::other(fetcher, node));
+    holder.or_else(|| backups::choose(fetcher, info, failover, purpose(fetch)))
 }
 
 /// Fetches the remaining bytes from one source, in as many requests as needed.
@@ -205,11 +208,7 @@ async fn fetch_from(
         let sibling = source.sibling_read(fetcher, purpose(fetch));
         let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay, sibling, slice: None };
         let running = fetcher.peers.track_transfer(source.node);
-        let transfer =
-            network::route(&fetcher.context, source.node, &[fetch.digest], CallKind::Download, Priority::Background)
-                .await?;
-        fetch.set_transfer(transfer.clone());
-        let opening = network::read(&fetcher.context, transfer, request, size);
+        let opening = open(fetcher, fetch, source, request);
         let Some(remote) = unless_hurried(fetch, &request, opening).await else { continue };
         let mut remote = remote?;
         let staged = match incoming {
@@ -228,6 +227,21 @@ async fn fetch_from(
             info!(digest = %fetch.digest, offset = staged.written(), "transfer resumed");
         }
     }
+}
+
+async fn open(
+    fetcher: &Fetcher,
+    fetch: &InflightFetch,
+    source: Source,
+    request: ReadRequest,
+) -> Result<RemoteRead, SourceError> {
+    let context = &fetcher.context;
+    if source.is_backup && source.node == context.cluster.node() {
+        return network::read_backup(context, request).await;
+    }
+    let transfer = network::route(context, source.node, &[fetch.digest], CallKind::Download, Priority::Background).await?;
+    fetch.set_transfer(transfer.clone());
+    network::read(context, transfer, request, fetch.blob.size).await
 }
 
 /// Waits for a response. Returns `None` if the fetch has become urgent, and a sibling that may be throttled must learn
@@ -294,7 +308,7 @@ async fn receive(
         if should_stop {
             break;
         }
-        remote.transfer.set_priority(Priority::urgent_if(fetch.is_urgent()));
+        remote.set_priority(Priority::urgent_if(fetch.is_urgent()));
         if compared_at.elapsed() >= COMPARE_INTERVAL && !fetch.path().is_within_region() {
             compared_at = clock::now();
             let holders = fetcher.health.blob_info(&fetch.digest).map(|(info, _)| info.holders).unwrap_or_default();

@@ -38,6 +38,10 @@ impl BlobInfo {
         self.local_replica.is_some() || self.shared_replica.is_some()
     }
 
+    pub(crate) fn has_replica(&self) -> bool {
+        self.is_local() || !self.holders.is_empty()
+    }
+
     /// The replica to read without a peer, preferring this node's own store.
     pub(crate) fn readable_replica(&self, digest: Digest) -> Option<ReplicaDescriptor> {
         let blob = self.blob.as_ref()?;
@@ -84,6 +88,15 @@ pub(crate) enum HolderStatus {
 pub(crate) struct BackfillScanPage {
     /// Each holder of each such blob, with the blob's size in bytes.
     pub(crate) sole_replicas: Vec<(MemberId, u64)>,
+    /// The cursor for the next page. `None` on the last page.
+    pub(crate) last: Option<Digest>,
+}
+
+/// One page of a scan for referenced blobs that no member holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UnheldPage {
+    /// Each with its size in bytes.
+    pub(crate) blobs: Vec<(Digest, u64)>,
     /// The cursor for the next page. `None` on the last page.
     pub(crate) last: Option<Digest>,
 }

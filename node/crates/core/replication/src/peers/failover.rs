@@ -50,6 +50,11 @@ impl Failover {
         *self = Failover::default();
     }
 
+    /// True if every source has answered that it cannot supply the blob.
+    pub(crate) fn has_only_bad_replicas(&self) -> bool {
+        self.tried.iter().all(|(_, error)| matches!(error, SourceError::BadReplica(_)))
+    }
+
     /// True if any holder failed only because it was busy.
     fn is_busy(&self) -> bool {
         self.tried.iter().any(|(_, error)| matches!(error, SourceError::Busy(_)))

@@ -1,12 +1,14 @@
 //! The gRPC client for `blobs.proto`. Every wait for a message has a timeout.
 
+use std::io;
 use std::time::Duration;
 
-use blobs::handle::{DiskSpace, SessionKey, UploadError};
+use blobs::handle::{ByteStream, DiskSpace, SessionKey, UploadError};
 use blobs::sketch::Cell;
 use bytes::{Bytes, BytesMut};
 use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
-use domain::{Digest, NodeId, limits};
+use domain::{ByteRange, Digest, NodeId, limits};
+use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 use link::{CallKind, Priority, Transfer};
 use prost::Message as _;
@@ -17,6 +19,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::wire::{MalformedMessage, Part, ReadRequest, SmallReply, digest_to_wire};
 use crate::context::Context;
+use crate::model::backup::{BackupBlob, is_absent};
 use crate::model::findings::{CheckOptions, ConfirmOptions, ReplicaCondition};
 use crate::model::metadata::FetchProgress;
 use crate::model::order::Supply;
@@ -122,11 +125,14 @@ pub(crate) fn client(context: &Context, node: NodeId, class: ChannelClass) -> Re
     Ok(BlobsClient::new(RequestIdInterceptor::wrap(channel)).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES))
 }
 
-/// A running read from a peer.
+enum Body {
+    Peer { stream: Box<Streaming<wire::ReadReply>>, transfer: Transfer, idle_timeout: Duration },
+    Backup(ByteStream<io::Error>),
+}
+
+/// A running read from a peer, or from this node's backup.
 pub(crate) struct RemoteRead {
-    stream: Streaming<wire::ReadReply>,
-    pub(crate) transfer: Transfer,
-    idle_timeout: Duration,
+    body: Body,
     /// The chunk hashes of the entire blob, if requested. Not verified yet.
     pub(crate) hashes: Bytes,
     left_over: Bytes,
@@ -146,7 +152,8 @@ pub(crate) async fn read(context: &Context, transfer: Transfer, request: ReadReq
     // A sibling that has no bytes to send says so, which shows a frozen one early.
     let progress_timeout = Duration::from_millis(context.link_config().progress_ms_max);
     let idle_timeout = if request.sibling.is_some() { first_byte_timeout } else { progress_timeout };
-    let mut read = RemoteRead { stream, transfer, idle_timeout, hashes: Bytes::new(), left_over: Bytes::new() };
+    let body = Body::Peer { stream: Box::new(stream), transfer, idle_timeout };
+    let mut read = RemoteRead { body, hashes: Bytes::new(), left_over: Bytes::new() };
     let first = match first.map(Part::try_from).transpose()? {
         Some(Part::Waiting) => read.part().await?,
         first => first,
@@ -166,10 +173,35 @@ pub(crate) async fn read(context: &Context, transfer: Transfer, request: ReadReq
     Ok(read)
 }
 
+/// Like [`read`], from this node's backup.
+pub(crate) async fn read_backup(context: &Context, request: ReadRequest) -> Result<RemoteRead> {
+    let range = ByteRange { start: request.start, end: request.end };
+    let opened = context.open_backup(request.digest, range, request.with_hashes).await;
+    let BackupBlob { hashes, body } = opened.map_err(|error| from_backup_error(&error))?;
+    Ok(RemoteRead { body: Body::Backup(body), hashes, left_over: Bytes::new() })
+}
+
+fn from_backup_error(error: &io::Error) -> SourceError {
+    let detail = format!("cannot read the backup: {error}");
+    if is_absent(error) { SourceError::BadReplica(detail) } else { SourceError::Unreachable(detail) }
+}
+
 impl RemoteRead {
+    pub(crate) fn set_priority(&self, priority: Priority) {
+        if let Body::Peer { transfer, .. } = &self.body {
+            transfer.set_priority(priority);
+        }
+    }
+
     async fn part(&mut self) -> Result<Option<Part>> {
+        let (stream, transfer, idle_timeout) = match &mut self.body {
+            Body::Peer { stream, transfer, idle_timeout } => (stream, &*transfer, *idle_timeout),
+            Body::Backup(bytes) => {
+                return Ok(bytes.try_next().await.map_err(|error| from_backup_error(&error))?.map(Part::Data));
+            }
+        };
         loop {
-            let reply = unless_stalled(&self.transfer, self.idle_timeout, self.stream.message()).await?;
+            let reply = unless_stalled(transfer, idle_timeout, stream.message()).await?;
             match reply.map(Part::try_from).transpose()? {
                 Some(Part::Waiting) => {}
                 part => return Ok(part),

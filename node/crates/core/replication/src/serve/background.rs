@@ -32,7 +32,8 @@ pub(crate) async fn read(
         drop(shared.health.repair(replica, failure));
         bytes.clear();
     }
-    if info.holders.is_empty() {
+    // In a restored cluster, a backup may still have the blob.
+    if info.holders.is_empty() && (info.is_local() || !shared.context.cluster.is_recovered()) {
         return Err(error);
     }
     let holders = direct::background_source(shared, digest, blob);

@@ -11,16 +11,17 @@ use blobs::handle::{BlobReader, ByteStream, LoadError, RemoteSource};
 use bytes::Bytes;
 use domain::{ByteRange, Digest};
 use futures_util::{StreamExt as _, stream};
-use link::{CallKind, Priority};
+use link::Priority;
 use state::rows;
 
 use super::ServeState;
+use crate::fetch::backups;
 use crate::fetch::inflight::FetchPath;
 use crate::fetch::siblings::{self, Choice, Purpose, Source};
 use crate::model::config::CHUNK_BYTES;
 use crate::model::error::FetchError;
 use crate::peers::failover::Failover;
-use crate::peers::network::{self, RemoteRead, SourceError};
+use crate::peers::network::{RemoteRead, SourceError};
 use crate::peers::wire::ReadRequest;
 
 /// One client's direct read. Each client retries for itself, because one whose response has begun waits longer.
@@ -63,7 +64,7 @@ impl DirectReader {
                     (SourceError::Unreachable(String::new()), FetchError::Unreachable { digest, detail })
                 }
             };
-            if shared.health.blob_info(&digest)?.0.holders.is_empty() {
+            if shared.health.blob_info(&digest)?.0.holders.is_empty() && !shared.context.is_restoring() {
                 return Err(FetchError::NoHolder { digest });
             }
             // The request has tried every holder, so it counts as one round.
@@ -93,7 +94,8 @@ pub(super) async fn read_slice(
         return None;
     }
     let holders = Holders::new(shared, digest, blob.clone(), Priority::Urgent);
-    let source = holders.choose(&Failover::default()).await.filter(|source| !source.path.is_within_region())?;
+    let source = holders.choose(&Failover::default()).await;
+    let source = source.filter(|source| !source.path.is_within_region() && !source.is_backup)?;
     let mut running = shared.fetcher.peers.track_transfer(source.node);
     let reading = async {
         let mut read = holders.open(source, chunk, Some(slice)).await?;
@@ -155,7 +157,8 @@ impl Holders {
             return Some(source);
         }
         let ordered = fetcher.rank_sources(&self.digest, self.blob.size, None, &info.holders);
-        failover.next_untried(ordered).map(|node| Source::other(fetcher, node))
+        let holder = failover.next_untried(ordered).map(|node| Source::other(fetcher, node));
+        holder.or_else(|| backups::choose(fetcher, &info, failover, Purpose::Direct))
     }
 
     fn give_up(&self, failover: &Failover) -> LoadError {
@@ -182,9 +185,7 @@ impl Holders {
         let with_hashes = known.is_none() && blob.size > CHUNK_BYTES;
         let sibling = source.sibling_read(&shared.fetcher, Purpose::Direct);
         let request = ReadRequest { digest: *digest, start, end, with_hashes, relay: false, sibling, slice };
-        let transfer =
-            network::route(&shared.context, source.node, &[*digest], CallKind::DirectRead, *priority).await?;
-        let read = network::read(&shared.context, transfer, request, blob.size).await?;
+        let read = backups::read_directly(&shared.fetcher, source, request, blob.size, *priority).await?;
         let verified = known.or_else(|| {
             let raw = if with_hashes { read.hashes.clone() } else { Bytes::copy_from_slice(blob.root.as_bytes()) };
             blobs.verify_chunk_hashes(blob.size, &blob.root, raw)

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::server_queue::{OpenReplica, ReadQueue, check_range, collect, into_opened, open, send, send_opened};
+use super::server_queue::{OpenReplica, ReadQueue, check_range, collect, into_opened, open, open_backup, send, send_opened};
 use super::server_relay::{self, send_upload};
 use super::sketches::{self, Cells};
 use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, server_sibling, unavailable};
@@ -214,6 +214,11 @@ impl Blobs for Server {
                 }
                 // The fetch may have finished in the meantime.
                 self.shared.find_replica(&request.digest)?
+            }
+            Err(_) if self.shared.context.is_restoring() && request.slice.is_none() => {
+                let slot = self.acquire_slot().await?;
+                let opened = open_backup(&self.shared, request).await?;
+                return Ok(self.respond("serve backup", slot, |queue| send_opened(queue, ReplicaId([0; 16]), opened)));
             }
             copy => copy?,
         };

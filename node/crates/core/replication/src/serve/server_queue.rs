@@ -1,5 +1,6 @@
 //! Sends responses to a peer with a bounded message size and a timeout.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use proto::blobs as wire;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::ServeState;
+use super::{ServeState, unavailable};
+use crate::model::backup::{BackupBlob, is_absent};
 use crate::peers::wire::{Header, Part, ReadRequest};
 
 /// How long a peer may leave a stream unread.
@@ -82,6 +84,17 @@ pub(super) async fn open(
     let proof = runtime::spawn_blocking(move || blobs::prove_slice(&chunk, slice)).await;
     let proof = proof.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
     Ok((hashes, Some(Box::pin(stream::iter([Ok(proof)])))))
+}
+
+/// Opens a blob that this node has yet to restore.
+pub(super) async fn open_backup(shared: &ServeState, request: ReadRequest) -> Result<Opened, Status> {
+    let to_status =
+        |error: io::Error| if is_absent(&error) { Status::not_found(error.to_string()) } else { unavailable(error) };
+    let ReadRequest { digest, start, end, with_hashes, .. } = request;
+    let size = shared.health.blob_info(&digest).map_err(unavailable)?.0.blob.map_or(0, |blob| blob.size);
+    let opened = shared.context.open_backup(digest, ByteRange { start, end }, with_hashes).await;
+    let BackupBlob { hashes, body } = opened.map_err(to_status)?;
+    Ok(Opened { size, hashes, body: body.map_err(to_status).boxed() })
 }
 
 pub(super) async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadError> {

@@ -28,6 +28,7 @@ use crate::context::cluster::{Cluster, Target, group_targets};
 use crate::handle::Services;
 use crate::model::config::Config;
 use crate::model::metadata::{
+    UnheldPage,
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, PeerName, ReplicaCount, ReplicaTargets,
     Shortfall,
 };
@@ -58,6 +59,7 @@ pub(crate) struct FakeState {
     pub(crate) lagging_rows: BTreeSet<NodeId>,
     /// The first node of each pair cannot reach the second.
     pub(crate) cut_links: BTreeSet<(NodeId, NodeId)>,
+    pub(crate) is_recovered: bool,
     /// Every report, in order.
     pub(crate) reports: Vec<Command>,
     /// Unless this is 0, the next `is_paused` call panics.
@@ -366,6 +368,25 @@ impl Cluster for FakeCluster {
         let rows = self.test_cluster.rows();
         let found = rows.blobs.keys().filter(|digest| elements.contains(&element(digest)));
         Ok(found.copied().collect())
+    }
+
+    fn unheld(&self, last: Option<&Digest>, limit: usize) -> Result<UnheldPage, view::Error> {
+        let rows = self.test_cluster.rows();
+        let held: BTreeSet<Digest> = rows.holders.keys().map(|(digest, _)| *digest).collect();
+        let unheld = rows.blobs.iter().filter(|(digest, _)| !held.contains(*digest) && Some(*digest) > last);
+        let mut blobs: Vec<(Digest, u64)> = unheld.map(|(digest, blob)| (*digest, blob.size)).collect();
+        blobs.sort_unstable();
+        blobs.truncate(limit);
+        Ok(UnheldPage { last: blobs.get(limit - 1).map(|(digest, _)| *digest), blobs })
+    }
+
+    fn blob_totals(&self) -> Result<(u64, u64), view::Error> {
+        let rows = self.test_cluster.rows();
+        Ok((rows.blobs.len() as u64, rows.blobs.values().map(|blob| blob.size).sum()))
+    }
+
+    fn is_recovered(&self) -> bool {
+        self.test_cluster.rows().is_recovered
     }
 
     fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>, view::Error> {

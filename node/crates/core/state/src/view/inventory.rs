@@ -192,6 +192,11 @@ impl View {
         }
         Ok((outside, (page.len() == limit).then_some(*end)))
     }
+    /// The number of all blobs, and their size in bytes.
+    pub fn blob_totals(&self) -> Result<(u64, u64), Error> {
+        let totals = self.rows.totals()?;
+        Ok((totals.blobs, totals.bytes))
+    }
     /// True if the store has a replica of every blob. Reads only counters.
     pub fn has_every_blob(&self, store: StoreId) -> Result<bool, Error> {
         Ok(self.rows.store_counters(store)?.blobs == self.rows.totals()?.blobs)

@@ -8,19 +8,21 @@ use boxed::boxed;
 use consensus::Origin;
 use parking_lot::Mutex;
 use proto::admin::{
-    ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest,
+    ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, PlannedRestore, RemoteConnection, StartImportRequest,
 };
 use remotes::OperationError;
 use state::access::covers;
 use state::rows::{ImportJob, Region, Remote, RemoteKind};
 use state::{View, view};
 
+use super::compare_backup::compare;
 use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
 use crate::job::Job;
 use crate::pass::{ListedRepository, Pass};
 use crate::services::{is_storage, location};
 use crate::settings::{ExportId, Options, Settings, parse_names};
 use crate::source::SourceKind;
+use crate::source::storage::BACKUP_PREFIX;
 use crate::tally::{self, LISTED_MAX, Tally, printable};
 
 /// The `created` of a job that is not stored yet. Everything that exists is older.
@@ -110,9 +112,10 @@ impl Handle {
         let tally: Arc<Mutex<Tally>> = Arc::default();
         let pass = self.open_plan(&mut job, tally.clone()).await?;
         let notices = restore_notices(&job, &pass)?;
+        let restore = Box::pin(self.plan_restore(&job)).await?;
         let late = |_| OperationError::invalid("the dry run exceeded 55 minutes", "select less with --include");
         let listed = tokio::time::timeout(DRY_RUN_TIMEOUT, pass.run()).await.map_err(late)?.map_err(unusable)?;
-        let changes = tally.lock().describe_changes();
+        let changes = if restore.is_some() { Vec::new() } else { tally.lock().describe_changes() };
         let Tally { counts, problems, notices: source_notices, .. } = std::mem::take(&mut *tally.lock());
         let problems = tally::to_messages(problems);
         let problem_count = counts.failed + counts.conflicts + counts.unavailable;
@@ -136,8 +139,18 @@ impl Handle {
             untagged_visible: job.settings.kind.lists_untagged(),
             planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
             problems,
+            restore,
             warnings: [notices, source_notices, warnings.into_iter().flatten().collect(), placement, changes].concat(),
         })
+    }
+
+    /// `None` unless the source is a backup.
+    async fn plan_restore(&self, job: &Job) -> Result<Option<PlannedRestore>, OperationError> {
+        let cluster = self.services.reads.identity().cluster;
+        let source = self.services.sources.open_backup(cluster, &job.row.remote.url).await.map_err(unusable)?;
+        let Some(backup) = source.and_then(|source| source.backup().cloned()) else { return Ok(None) };
+        let job = job.clone();
+        Ok(Some(self.services.scan(move |view| compare(view, &backup, &job)).await?))
     }
 
     /// Opens the source on this node, and records its kind in the job.
@@ -218,6 +231,9 @@ impl Handle {
         let has_login = !connection.username.is_empty() || !connection.credential_helper.is_empty();
         if url.is_empty() {
             Err(OperationError::invalid("the import has no source", "pass --from with a URL, a path or s3://BUCKET"))
+        } else if let Some(time) = url.strip_prefix(BACKUP_PREFIX) {
+            let chosen = self.services.sources.choose_backup(self.services.reads.identity().cluster, time).await;
+            Ok(Remote { url: chosen.map_err(unusable)?, ..Remote::default() })
         } else if !is_storage(&url) {
             self.services.remotes.prepare(&RemoteKind::Import.sealing_context(&job.row.name), connection).await
         } else if has_login || job.settings.options.uses_gitlab() {

@@ -93,6 +93,9 @@ impl Pass {
                 }
             }
         }
+        if let Some(backup) = self.source.backup() {
+            self.check_restorable(&backup.describe(), &sources)?;
+        }
         Err(Failure::Permanent(match sources.len() {
             // A site may be set up before its first image exists.
             0 if self.job.settings.options.follow => return Ok(sources),
@@ -104,6 +107,24 @@ impl Pass {
             1..=REPOSITORIES_MAX => return Ok(sources),
             _ => format!("the source has more than {REPOSITORIES_MAX} repositories; split the import with --include"),
         }))
+    }
+
+    fn check_restorable(&self, backup: &str, names: &BTreeMap<RepositoryName, RepositoryName>) -> Result<(), Failure> {
+        if names.is_empty() {
+            return Err(Failure::Permanent(format!(
+                "{backup} has no such repository; check the name, or choose a time at which it existed"
+            )));
+        }
+        let view = self.view()?;
+        for target in names.values() {
+            if let Some((namespace, _)) = view.namespace_removal(target.as_str())? {
+                return Err(Failure::Permanent(format!(
+                    "the namespace `{namespace}` was removed; first run `cluster-cli namespace create {namespace} \
+                     --keep-trash`, and set its policies again"
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn list(&self) -> Result<Vec<ListedRepository>, Failure> {

@@ -1,7 +1,9 @@
-//! Sources that a node reads as files: an OCI layout or distribution's storage, in a directory, tar file or bucket.
+//! Sources that a node reads as files: an OCI layout or distribution's storage, in a directory, tar file or bucket,
+//! and the node's own backups.
 //!
 //! ```text
 //! permitted              the `[import]` section of the node's configuration
+//! backups, backup_source chooses and loads a backup; reads its images
 //! detect                 recognizes the format
 //! layout, distribution   the two formats
 //! saved                  the images that `docker save` and other tools keep outside a layout's index
@@ -9,6 +11,8 @@
 //! files, unpacked        reads from a directory, a tar file or a bucket; decompressed tar files
 //! ```
 
+mod backup_source;
+mod backups;
 mod detect;
 mod distribution;
 mod files;
@@ -18,4 +22,7 @@ mod saved;
 mod unlisted;
 mod unpacked;
 
+pub use backup_source::LoadedBackup;
+pub(crate) use backup_source::stored_repositories;
+pub(crate) use backups::REQUEST_PREFIX as BACKUP_PREFIX;
 pub use permitted::NodeSources;

@@ -41,6 +41,7 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         status.warnings = [events::warnings(&services), status.warnings].concat();
         fill_metadata(&mut status, &services);
         fill_replication(&mut status, &services);
+        super::restore::fill(&mut status, services.replication.restore_progress());
         let kept = services.replication.deletion_guard().kept_files();
         status.held = kept_files::held(&services, &kept);
         status.leave_waits_for = kept.leave_waits_for.clone().unwrap_or_default();

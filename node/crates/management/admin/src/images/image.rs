@@ -164,14 +164,14 @@ fn count_replicas(
     for digest in &tree.blobs {
         let Some(blob) = view.blob(digest)? else { continue };
         let holders = view.holders(digest)?;
-        if holders.is_empty() && !state.is_broken() {
+        if holders.is_empty() && !state.is_broken() && !conditions.is_restoring() {
             // The blob is fetched again on demand, like one that was never cached.
             response.blobs -= 1;
             response.partial = true;
             continue;
         }
         response.bytes += blob.size;
-        response.lost_blobs += u64::from(holders.is_empty());
+        response.lost_blobs += u64::from(holders.is_empty() && !conditions.is_restoring());
         let holders = conditions.intact(digest, &holders);
         for (member, held) in &mut held {
             let own = holders.iter().filter(|holder| holder.member == *member);

@@ -100,9 +100,10 @@ impl Connector {
             // A machine without a system trust store can still use plain HTTP.
             None => Client::system(Protocol::Http1).ok(),
         };
+        let build = if config.is_restore_source { WebClient::<WebBody>::for_restore } else { WebClient::new };
         Ok(Connector {
-            http_client: WebClient::new(client.clone()),
-            unpooled_client: WebClient::new(client),
+            http_client: build(client.clone()),
+            unpooled_client: build(client),
             history: Arc::default(),
             interceptor,
             hook: None,

@@ -4,11 +4,15 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::Location;
 use blobs::{BucketConfig, BucketReader};
 use boxed::boxed;
+use domain::ClusterId;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::backup_source::BackupSource;
+use super::backups::Backups;
 use super::detect::detect;
 use super::files::{Medium, blocking, describe};
 use super::unpacked::Unpacked;
@@ -31,6 +35,7 @@ struct Permitted {
 pub struct NodeSources {
     permitted: Arc<Mutex<Permitted>>,
     unpacked: Arc<Unpacked>,
+    backups: Arc<Backups>,
 }
 
 fn is_bucket(location: &str) -> bool {
@@ -112,7 +117,8 @@ impl Permitted {
 impl NodeSources {
     /// Permits nothing. Compressed files are decompressed into the directory `scratch`.
     pub fn new(scratch: PathBuf) -> NodeSources {
-        NodeSources { permitted: Arc::default(), unpacked: Arc::new(Unpacked::new(scratch)) }
+        let backups = Arc::new(Backups::new(scratch.clone()));
+        NodeSources { permitted: Arc::default(), unpacked: Arc::new(Unpacked::new(scratch)), backups }
     }
 
     /// Runs until it is dropped.
@@ -121,6 +127,8 @@ impl NodeSources {
             tokio::time::sleep(RELEASE_INTERVAL).await;
             let unpacked = self.unpacked.clone();
             drop(runtime::spawn_blocking(move || unpacked.release_idle()).await);
+            let backups = self.backups.clone();
+            drop(runtime::spawn_blocking(move || backups.release_idle()).await);
         }
     }
 
@@ -129,10 +137,39 @@ impl NodeSources {
         *self.permitted.lock() = Permitted { directories, buckets };
     }
 
+    /// Lets imports read this cluster's backups there.
+    pub fn set_backup_destination(&self, destination: Option<Location>) {
+        *self.backups.destination.lock() = destination.map(|destination| match destination {
+            // A job's source must look like a path.
+            Location::Directory(path) => Location::Directory(std::path::absolute(&path).unwrap_or(path)),
+            bucket @ Location::Bucket(_) => bucket,
+        });
+    }
+
+    /// The source that a job stores for the newest intact backup that is not later than `time`.
+    pub(crate) async fn choose_backup(&self, cluster: ClusterId, time: &str) -> Result<String, Failure> {
+        let backups = self.backups.clone();
+        let time = time.to_owned();
+        let chosen = blocking(OPEN_TIMEOUT, move || Ok(backups.choose(cluster, &time))).await;
+        Ok(chosen.map_err(|error| describe("the backups", &error))??.location.clone())
+    }
+
+    /// `None` unless `location` is a backup at this node's destination.
+    pub(crate) async fn open_backup(
+        &self,
+        cluster: ClusterId,
+        location: &str,
+    ) -> Result<Option<Arc<dyn Source>>, Failure> {
+        let Some(file) = self.backups.file_of(location) else { return Ok(None) };
+        let backups = self.backups.clone();
+        let loaded = blocking(OPEN_TIMEOUT, move || Ok(backups.open(cluster, &file))).await;
+        Ok(Some(Arc::new(BackupSource(loaded.map_err(|error| describe(location, &error))??))))
+    }
+
     /// Compares names only. [`NodeSources::open`] also resolves symbolic links.
     pub fn permits(&self, location: &str) -> bool {
         let permitted = self.permitted.lock();
-        permitted.bucket(location).is_some() || permitted.has_directory(location)
+        permitted.bucket(location).is_some() || permitted.has_directory(location) || self.backups.file_of(location).is_some()
     }
 
     /// `default_repository` receives the entries of a layout that name no repository.

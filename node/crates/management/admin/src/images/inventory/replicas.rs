@@ -61,7 +61,7 @@ pub(super) fn by_region(
             if (is_placed || visibility.is_all()) && holders.iter().any(|holder| Some(holder.member) == member) {
                 row.held_layers += layer;
                 row.held_bytes += blob.bytes;
-            } else if is_placed && (image.is_broken() || !holders.is_empty()) {
+            } else if is_placed && (image.is_broken() || !holders.is_empty() || checker.conditions.is_restoring()) {
                 row.remaining_bytes += blob.bytes;
                 missing.push((*digest, blob.bytes));
             }

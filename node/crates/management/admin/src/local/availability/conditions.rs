@@ -24,6 +24,14 @@ pub(crate) struct NodeCondition {
     pub(super) damaged: BTreeSet<(Digest, ReplicaId)>,
     /// More replicas are damaged than the node lists, so none of its store counts.
     pub(super) has_unlisted_damage: bool,
+    pub(super) restore: Option<Restore>,
+}
+
+/// The state of a node that reads the blobs without a replica from a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Restore {
+    Running,
+    Failing,
 }
 
 const DOWN: &str = "is down";
@@ -39,7 +47,10 @@ impl NodeCondition {
         let parse = |DamagedReplica { digest, replica }: &DamagedReplica| {
             Digest::parse(digest).ok().zip(ReplicaId::from_slice(replica))
         };
+        let is_restoring = status.warnings.iter().any(|warning| warning.code == "restore_running");
+        let restore = if codes().any(|code| code == "restore_failing") { Restore::Failing } else { Restore::Running };
         NodeCondition {
+            restore: is_restoring.then_some(restore),
             read_fault: codes().find_map(read_fault),
             write_fault: codes().find_map(write_fault),
             broken_links: status.broken_links.clone(),
@@ -105,6 +116,15 @@ impl Conditions {
         let mut regions = view.regions()?;
         regions.retain(|region| resident.contains(&region.id));
         Ok(regions.iter().all(|region| self.region_fault(&nodes, region).is_some()))
+    }
+
+    /// True while a backup supplies the blobs that have no replica. Those that it lacks count as lost afterwards.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.0.values().any(|node| node.restore == Some(Restore::Running))
+    }
+
+    pub(super) fn has_failing_restore(&self) -> bool {
+        self.0.values().any(|node| node.restore == Some(Restore::Failing))
     }
 
     pub(crate) fn has_damage(&self) -> bool {

@@ -33,7 +33,7 @@ pub(super) fn blob_fault(view: &View, conditions: &Conditions, digest: &Digest) 
     let holders = view.holders(digest)?;
     let intact = conditions.intact(digest, &holders);
     Ok(if holders.is_empty() {
-        Some(Fault::Lost)
+        (!conditions.is_restoring()).then_some(Fault::Lost)
     } else if intact.is_empty() {
         Some(Fault::Damaged)
     } else {

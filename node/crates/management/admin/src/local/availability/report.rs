@@ -104,7 +104,7 @@ impl Findings {
         for (fault, group) in &self.groups {
             let explanation = match fault {
                 Fault::Lost => {
-                    add_lost(&mut report, view, group, at_least)?;
+                    add_lost(&mut report, view, conditions, group, at_least)?;
                     continue;
                 }
                 _ if group.tagged.is_empty() => continue,
@@ -157,10 +157,13 @@ fn resupply_or_delete(view: &View, group: &Group) -> Result<String, Error> {
 }
 
 /// A member's files count only after it has rejoined. Until then, they may well include the blobs.
-fn advise_on_loss(view: &View, regions: &[Region], group: &Group) -> Result<String, Error> {
+fn advise_on_loss(view: &View, conditions: &Conditions, regions: &[Region], group: &Group) -> Result<String, Error> {
+    if conditions.has_failing_restore() {
+        return Ok("First repair the restore, because the backup may have the blobs".to_owned());
+    }
     if tls::drill::is_active() {
         let command = "cluster-cli import start restore --restore --from DIRECTORY --endpoint unix:SOCKET";
-        return Ok(format!("A backup holds no blobs. To import an export into this drill, run `{command}`"));
+        return Ok(format!("The backup lacks these blobs. To import an export into this drill, run `{command}`"));
     }
     let nodes = view.nodes()?;
     let has_node = |member: &&Member| nodes.iter().any(|node| node.member == member.id && !node.removed);
@@ -176,7 +179,7 @@ fn advise_on_loss(view: &View, regions: &[Region], group: &Group) -> Result<Stri
     Ok(format!("First {first}. If they stay lost, {}", resupply(view, group)?))
 }
 
-fn add_lost(report: &mut Report, view: &View, group: &Group, at_least: &str) -> Result<(), Error> {
+fn add_lost(report: &mut Report, view: &View, conditions: &Conditions, group: &Group, at_least: &str) -> Result<(), Error> {
     let mut regions = view.regions()?;
     regions.retain(|region| !region.is_witness() && region.state() != MemberState::Leaving);
     let mut total_bytes = 0;
@@ -203,7 +206,7 @@ fn add_lost(report: &mut Report, view: &View, group: &Group, at_least: &str) -> 
         bytes(total_bytes),
         if lost == 1 { "is" } else { "are" },
         cannot_be_pulled(&group.tagged.iter().chain(&group.untagged).collect_vec()),
-        advise_on_loss(view, &regions, group)?
+        advise_on_loss(view, conditions, &regions, group)?
     );
     report.status.lost_blobs = lost;
     report.status.problems.push(ProblemCode::BlobsLost.with(message));

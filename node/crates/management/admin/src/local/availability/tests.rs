@@ -273,6 +273,19 @@ fn storage_faults_stop_pushes_and_only_read_faults_stop_pulls() {
 }
 
 #[test]
+fn blob_without_a_replica_is_lost_unless_a_working_restore_supplies_it() {
+    let mut fixture = Fixture::with_images(1);
+    let replicas = vec![ReplicaRef { digest: layer(0), replica: REPLICA }];
+    fixture.run(Command::ReplicasLost { claim: fixture.claim(), replicas });
+    let running = NodeStatusResponse { warnings: vec![ProblemCode::RestoreRunning.with("")], ..Default::default() };
+    let failing = NodeStatusResponse { problems: vec![ProblemCode::RestoreFailing.with("")], ..running.clone() };
+    for (status, images) in [(&running, 0), (&failing, 1), (&running, 0), (&NodeStatusResponse::default(), 1)] {
+        fixture.availability.observe(NODE, Some(status));
+        assert_eq!(fixture.settle().unavailable_images, images, "{status:?}");
+    }
+}
+
+#[test]
 fn exhausted_quota_blocks_pushes_unless_it_closes_the_prefix() {
     let mut fixture = Fixture::with_images(2);
     for (quota, blocked) in [

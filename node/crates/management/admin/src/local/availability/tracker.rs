@@ -113,7 +113,7 @@ impl Tracker {
         self.readable_stores = readable_stores;
         self.open_stores = open_stores;
         let exemptions = exemptions(view)?;
-        if !self.exemptions.is_subset(&exemptions) {
+        if !self.exemptions.is_subset(&exemptions) || before.is_restoring() && !conditions.is_restoring() {
             self.scan_everything();
         }
         self.exemptions = exemptions;

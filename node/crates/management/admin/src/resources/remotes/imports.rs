@@ -25,7 +25,8 @@ pub struct ImportName {
 #[derive(Deserialize, JsonSchema)]
 pub struct PutImport {
     pub import: String,
-    /// The URL may also be an absolute path on a node, or s3://BUCKET/PATH. Absent keeps the stored connection.
+    /// The URL may also be an absolute path on a node, s3://BUCKET/PATH, or `backup:TIME` for this cluster's backup.
+    /// Absent keeps the stored connection.
     pub connection: Option<RemoteConnection>,
     /// Replaces all settings.
     #[serde(default)]
