@@ -1,5 +1,6 @@
 //! Executes the commands in docs/operating/disaster-recovery.md, and the commands that the programs print.
 
+mod from_backup;
 mod outside;
 mod total_loss;
 
@@ -31,6 +32,15 @@ impl Drill {
 
     async fn follow(&mut self, heading: &str) -> String {
         self.follow_section(RUNBOOK, heading).await
+    }
+
+    async fn take_backup(&mut self) {
+        self.run("owner", "cluster-cli backup longshore.backup --key-file backup.key").await;
+    }
+
+    /// Follows a section with the file of [`Drill::take_backup`] in place of a destination.
+    async fn follow_with_file(&mut self, page: &str, heading: &str) -> String {
+        self.follow_section(&page.replace("--from /var/backups/longshore", "longshore.backup"), heading).await
     }
 
     /// Executes the commands that a program printed, except those for one region.
@@ -82,6 +92,7 @@ async fn recovery_follows_the_runbook_and_fences_machines_that_return() {
     assert!(refused.contains("cluster-cli login") && !refused.contains("restore"), "{refused}");
     let printed = drill.follow("Recover from a survivor").await;
     drill.follow("Rejoin the other regions").await;
+    drill.run("owner", "cluster-cli verify --endpoint 10.1.0.4:7000").await;
 
     // The only node that tokyo can reach has a key and a CA that tokyo has never seen.
     drill.cluster.kill(0);
@@ -138,7 +149,7 @@ async fn lose_metadata() -> (Drill, tests::receiver::Receiver) {
     let mut drill = Drill::new(cluster).await;
     drill.run("owner", &format!("cluster-cli webhook create deploy {}/hook --kind tag-moved", receiver.url)).await;
     drill.run("owner", &format!("cluster-cli dns set {DNS_NAME} && cluster-cli dns create-key")).await;
-    drill.follow("Take a backup").await;
+    drill.take_backup().await;
     let backup = fs::metadata(drill.cluster.directory().join("longshore.backup")).expect("a backup");
     assert_eq!(backup.permissions().mode() & 0o777, 0o600);
     let key = StolenKeys::from_data_dir(&drill.cluster.regions[0].data()).expect("the node's keys").cluster_key;
@@ -163,7 +174,7 @@ async fn restore_with_keys_keeps_logins_webhooks_and_dnssec() {
             .expect_err("the backup's keys cannot be decrypted");
         assert!(refused.lines().skip(1).any(|line| line.contains(named)), "{refused}");
     }
-    assert!(drill.follow("Restore from a backup").await.contains("revocations"));
+    assert!(drill.follow_with_file(RUNBOOK, "Restore from a backup").await.contains("revocations"));
     drill.start(1).await;
     drill.await_fenced(1).await;
     drill.cluster.stop(1).await;

@@ -84,7 +84,7 @@ async fn restore_without_keys_pauses_jobs_and_names_their_lost_secrets() {
     }
     assert_eq!(other.digest("team/app", "prod").await.as_ref(), Some(&new.manifest.digest));
     assert_eq!(drill.cluster.at(0).tags("vendor/app").await.expect("a list"), ["v1", "v2"]);
-    drill.follow_section(&RUNBOOK.replace("resume payments", "resume team"), "Finish a restore or recovery").await;
+    drill.follow_section(&RUNBOOK.replace("resume payments", "resume team"), "Resume mirrors and imports").await;
     drill.await_status("cluster-cli mirror status team", "cluster-cli mirror sync team").await;
     assert_eq!(other.digest("team/app", "prod").await.as_ref(), Some(&new.manifest.digest));
     drill.run("owner", "cluster-cli mirror sync team --yes --wait").await;
@@ -103,7 +103,7 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     drill.run("owner", "cluster-cli policy set us --placement virginia --residency strict").await;
     let resident = Image::new(2, &[100]);
     drill.cluster.at(1).push_image_with_retries("us/app", "v1", &resident, WAIT_TIMEOUT).await.expect("a push");
-    drill.follow("Take a backup").await;
+    drill.take_backup().await;
     drill.cluster.kill(1);
     drill.cluster.destroy(0);
     let outside = Tripwire::listen();
@@ -123,7 +123,7 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     drill.cluster.configure(0, &production);
     // The drill takes the address of paris, where virginia looks for a later incarnation.
     let runbook = RUNBOOK.replace("# spare", "# paris").replace("unix:", "unix:$PWD/");
-    drill.follow_section(&runbook, "Practise a restore").await;
+    drill.follow_with_file(&runbook, "Practise a restore").await;
     other.clear_log();
     drill.cluster.stop(0).await;
     drill.start(0).await;

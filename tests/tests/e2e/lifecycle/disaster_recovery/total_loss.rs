@@ -8,6 +8,8 @@ use tests::source_registry::SourceRegistry;
 use super::{RUNBOOK, options};
 use crate::manual::runbooks::Drill;
 
+const EXPORTS: &str = include_str!("../../../../../docs/operating/export.md");
+
 struct Site {
     drill: Drill,
     runbook: String,
@@ -27,7 +29,7 @@ impl Site {
         options.settings.push(("import.directories", json!([exports.path()]).to_string()));
         let mut site = Site {
             drill: Drill::new(Cluster::start(2, options).await).await,
-            runbook: RUNBOOK.replace(" /backup/", &format!(" {}/", exports.path().display())),
+            runbook: EXPORTS.replace(" /backup/", &format!(" {}/", exports.path().display())),
             hub: SourceRegistry::start().await,
             exports,
         };
@@ -48,7 +50,7 @@ impl Site {
         }
         let index = Manifest::index(&[&image(3).manifest]);
         site.drill.cluster.at(0).put_manifest("team/leak", "multi", &index).await.expect("a push");
-        site.export("/full").await;
+        site.export("--output /backup/full").await;
         site.cli("image delete team/app:old --yes").await;
         site
     }
@@ -57,10 +59,8 @@ impl Site {
         self.drill.run("owner", &format!("cluster-cli {arguments}")).await
     }
 
-    /// Runs the runbook's first export command that contains `part`.
-    async fn export(&mut self, part: &str) {
-        let line = self.runbook.lines().find(|line| line.starts_with("cluster-cli export") && line.contains(part));
-        self.drill.run("owner", line.expect(part)).await;
+    async fn export(&mut self, options: &str) {
+        self.attempt(&format!("export / {options}")).await.expect("an export");
     }
 
     async fn push(&self, repository: &str, tag: &str, seed: u64) {
@@ -92,7 +92,7 @@ impl Site {
 
     async fn restore_metadata(&mut self) {
         self.lose_everything();
-        self.drill.follow("Restore from a backup").await;
+        self.drill.follow_with_file(RUNBOOK, "Restore from a backup").await;
         self.cli("wait --for ready=paris").await;
     }
 
@@ -124,12 +124,12 @@ const NEWEST: [(&str, &str, u64); 4] =
 #[ignore = "runs in CI"]
 async fn newer_export_decides_the_tags() {
     let mut site = Site::start().await;
-    site.drill.follow("Take a backup").await;
+    site.drill.take_backup().await;
     site.move_tags().await;
     site.purge_leak().await;
-    site.export("--since").await;
-    site.lose_everything();
-    site.drill.follow_section(&site.runbook, "Restore after a total loss").await;
+    site.export("--output /backup/monday --since /backup/full").await;
+    site.restore_metadata().await;
+    site.drill.follow_section(&site.runbook, "Restore from exports").await;
     site.rejoin_and_check().await;
     site.pull("hub/base", &image(20).manifest.digest, 20).await;
     site.drill.cluster.finish().await;
@@ -141,11 +141,11 @@ async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
     let mut site = Site::start().await;
     site.move_tags().await;
     site.push("team/app", "prod", 1).await;
-    site.export("--since").await;
+    site.export("--output /backup/monday --since /backup/full").await;
     site.push("team/app", "prod", 5).await;
     site.push("team/app", "late", 9).await;
     site.purge_leak().await;
-    site.drill.follow("Take a backup").await;
+    site.drill.take_backup().await;
     site.restore_metadata().await;
     let import = site.runbook.lines().find(|line| line.contains("--restore")).expect("the runbook imports");
     let failed = site.drill.attempt("owner", import).await.expect_err("one image is lost");
@@ -164,12 +164,12 @@ async fn newer_backup_decides_the_tags_and_names_what_no_export_has() {
 #[ignore = "runs by area"]
 async fn older_export_does_not_undo_a_newer_one() {
     let mut site = Site::start().await;
-    site.drill.follow("Take a backup").await;
+    site.drill.take_backup().await;
     site.push("team/leak", "again", 3).await;
     site.attempt("export / --output /backup/older").await.expect("an export");
     site.move_tags().await;
     site.purge_leak().await;
-    site.export("--since").await;
+    site.export("--output /backup/monday --since /backup/full").await;
     site.restore_metadata().await;
     site.attempt("import start first --restore --from /backup/older --wait").await.expect("an import");
     let newest = "import start restore --restore --from /backup/monday --base /backup/full --wait";
@@ -194,7 +194,7 @@ async fn retention_keeps_the_newest_tags_after_a_restore() {
     site.cli("policy set ci --retention last=9 --yes").await;
     site.push("ci/app", "repeated", 30).await;
     site.push("ci/app", "first", 31).await;
-    site.drill.follow("Take a backup").await;
+    site.drill.take_backup().await;
     site.push("ci/app", "second", 32).await;
     site.push("ci/app", "third", 33).await;
     site.attempt("export / --output /backup/sunday --since /backup/full").await.expect("an export");
@@ -219,7 +219,7 @@ async fn pruning_import_announces_only_the_deletions_that_immutability_permits()
     let mut site = Site::start().await;
     site.cli("policy set team --immutable-tags 'x*' --yes").await;
     site.purge_leak().await;
-    site.export("--since").await;
+    site.export("--output /backup/monday --since /backup/full").await;
     site.cli("policy set copy --immutable-tags 'v*' --yes").await;
     let import = "import start copy --prefix copy --include 'team/*' --prune --prune-max 100 --wait --from";
     site.attempt(&format!("{import} /backup/full")).await.expect("an import");
