@@ -174,7 +174,7 @@ async fn cluster_serves_while_it_is_restored_from_a_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["backups"]) else { return };
     let site = Site::start(2, Some(&server)).await;
-    practise_and_restore(site, &directory.path().join("data/backups/longshore")).await;
+    practise_and_restore(site, &directory.path().join("objects/backups/longshore")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
