@@ -22,8 +22,8 @@ use crate::config::Config;
 use crate::output::{CommandResult, fail};
 use crate::rejoin::member_options;
 use crate::server::{consensus_config, format_store, socket_path};
-use crate::{restore_source, seal};
 use crate::service_checks::former_nodes;
+use crate::{restore_source, seal};
 
 /// What the operator has to know about the recovered state.
 #[derive(Default)]
@@ -115,7 +115,8 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
         },
     );
     let restored = restored.map_err(|error| fail(&error, &restore_hint(&error, is_drill)))?;
-    let summary = chosen.map(|chosen| chosen.description).unwrap_or_default() + &summary("restored", &restored, &findings);
+    let summary =
+        chosen.map(|chosen| chosen.description).unwrap_or_default() + &summary("restored", &restored, &findings);
     if is_drill {
         return Ok(summary + &drill_steps(config));
     }

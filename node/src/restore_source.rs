@@ -48,17 +48,21 @@ impl Marker {
     }
 
     fn into_location(self, config: &Config) -> Location {
-        let Marker { directory, bucket: url, endpoint, region, credentials, profile, account, virtual_hosted, ca_file } =
-            self;
-        if let Some(path) = directory {
+        if let Some(path) = self.directory {
             return Location::Directory(path);
         }
-        let configured = bucket_at(config, url);
-        // The operator may add these after finding that the node lacks the environment of the command.
-        let credentials = credentials.or(configured.credentials.clone());
-        let bucket =
-            BucketConfig { endpoint, region, credentials, profile, account, virtual_hosted, ca_file, ..configured };
-        Location::Bucket(bucket)
+        let configured = bucket_at(config, self.bucket);
+        Location::Bucket(BucketConfig {
+            endpoint: self.endpoint,
+            region: self.region,
+            // The operator may add these after finding that the node lacks the environment of the command.
+            credentials: self.credentials.or(configured.credentials),
+            profile: self.profile,
+            account: self.account,
+            virtual_hosted: self.virtual_hosted,
+            ca_file: self.ca_file,
+            ..configured
+        })
     }
 }
 

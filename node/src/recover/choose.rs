@@ -39,7 +39,8 @@ impl Origin {
             let (url, file) = named.map_or((from.as_str(), None), |(url, file)| (url, Some(file.to_owned())));
             return Ok(Origin { location: Location::Bucket(bucket_at(config, url.to_owned())), file });
         }
-        let path = fs::canonicalize(&from).map_err(|error| fail(format!("cannot read {from}: {error}"), ACCESS_HINT))?;
+        let path =
+            fs::canonicalize(&from).map_err(|error| fail(format!("cannot read {from}: {error}"), ACCESS_HINT))?;
         Ok(match path.parent().zip(path.file_name()).filter(|_| path.is_file()) {
             Some((parent, file)) => {
                 Origin { location: Location::Directory(parent.to_owned()), file: Some(file.display().to_string()) }
@@ -58,7 +59,8 @@ impl Origin {
     fn candidates<'a>(&self, all: &'a [StoredBackup], at_ms: Option<u64>) -> CommandResult<Vec<&'a StoredBackup>> {
         let location = &self.location;
         if let Some(file) = &self.file {
-            let named = all.iter().filter(|backup| backup.file == *file && (at_ms.is_none() || backup.is_taken_by(at_ms)));
+            let named =
+                all.iter().filter(|backup| backup.file == *file && (at_ms.is_none() || backup.is_taken_by(at_ms)));
             let absent = || fail(format!("{location} has no backup {file} for that time"), "pass only the destination");
             return Some(named.collect_vec()).filter(|named| !named.is_empty()).ok_or_else(absent);
         }

@@ -33,9 +33,9 @@ impl Key {
     /// Returns the keys to restore. `sealed` is the key section of an intact backup.
     pub(super) fn open(&self, sealed: Option<&[u8]>) -> Result<Vec<ClusterKey>, String> {
         match (self, sealed) {
-            (Key::File(file, key), Some(sealed)) => {
-                key.open_backup_section(sealed).ok_or_else(|| format!("its keys do not decrypt with {}", file.display()))
-            }
+            (Key::File(file, key), Some(sealed)) => key
+                .open_backup_section(sealed)
+                .ok_or_else(|| format!("its keys do not decrypt with {}", file.display())),
             (Key::File(..), None) => Err("it holds no keys; try it without --key-file".to_owned()),
             (Key::Unset, Some(_)) => {
                 Err("it holds encrypted keys; add --key-file FILE, or --without-keys if that file is lost".to_owned())

@@ -5,7 +5,9 @@ use health::remotes::{
     import_problem_count, import_settings, import_summary, untagged_visibility, url, verification_summary,
 };
 use itertools::Itertools as _;
-use proto::admin::{ImportStatus, ImportVerification, PlanImportResponse, PlannedRepository, PlannedRestore, RemoteProblem, RestoredTag};
+use proto::admin::{
+    ImportStatus, ImportVerification, PlanImportResponse, PlannedRepository, PlannedRestore, RemoteProblem, RestoredTag,
+};
 
 use crate::commands::remote::follow::Job;
 use crate::commands::remote::{or_empty, render_facts, render_problems, state_cell, time};
@@ -96,11 +98,12 @@ pub(super) fn verification(import: &ImportStatus, printed: &[RemoteProblem]) -> 
 
 /// One line for each tag that differs from the backup.
 pub(super) fn changed_tags(restore: &PlannedRestore) -> String {
-    let line = |RestoredTag { image, current_digest, backup_digest }: &RestoredTag| match (current_digest, backup_digest) {
-        (current, _) if current.is_empty() => format!("  restore  {image}\n"),
-        (_, backup) if backup.is_empty() => format!("  keep     {image}, which is newer than the backup\n"),
-        (current, backup) => format!("  move     {image} from {current:.19} back to {backup:.19}\n"),
-    };
+    let line =
+        |RestoredTag { image, current_digest, backup_digest }: &RestoredTag| match (current_digest, backup_digest) {
+            (current, _) if current.is_empty() => format!("  restore  {image}\n"),
+            (_, backup) if backup.is_empty() => format!("  keep     {image}, which is newer than the backup\n"),
+            (current, backup) => format!("  move     {image} from {current:.19} back to {backup:.19}\n"),
+        };
     let total = restore.restored_tags + restore.moved_tags + restore.later_tags;
     let omitted = total.saturating_sub(restore.tags.len() as u64);
     let more = or_empty((omitted > 0).then(|| format!("  and {} more\n", thousands(omitted))));
@@ -113,7 +116,8 @@ pub(super) fn plan(plan: &PlanImportResponse, colour: bool) -> String {
     };
     let omitted = plan.repositories.saturating_sub(plan.planned.len() as u64);
     format!(
-        "{}{}{}{}would import {} in {}, and download {} ({})\nuntagged manifests are {}\ndry run: nothing was changed\n",
+        "{}{}{}{}would import {} in {}, and download {} ({})\nuntagged manifests are {}\n\
+         dry run: nothing was changed\n",
         table::render(&["SOURCE", "REPOSITORY", "TAGS"], plan.planned.iter().map(row), colour),
         or_empty((omitted > 0).then(|| format!("  and {} more\n", thousands(omitted)))),
         or_empty(plan.restore.as_ref().map(changed_tags)),

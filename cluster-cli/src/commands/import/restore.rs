@@ -82,7 +82,10 @@ pub(crate) async fn run(Restore { prefix, at, dry_run, common }: Restore) -> Res
     let plan = endpoints.call(TRANSFER, &wanted, Client::plan_import).await?;
     drop(progress);
     let Some(restore) = &plan.restore else {
-        return Err(Failure::unavailable("the node's release cannot restore a prefix", "upgrade every node, and retry"));
+        return Err(Failure::unavailable(
+            "the node's release cannot restore a prefix",
+            "upgrade every node, and retry",
+        ));
     };
     warn(&plan.warnings);
     if dry_run {

@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn typed_time_is_utc_unless_it_has_an_offset() {
         let day_ms = 86_400_000;
-        for text in ["1970-01-02 00:00", "1970-01-02 00:00:00 UTC", "1970-01-02T00:00Z", "1970-01-02T01:00+01:00", "2d"] {
+        for text in ["1970-01-02 00:00", "1970-01-02 00:00:00 UTC", "1970-01-02T00:00Z", "1970-01-02T01:00+01:00", "2d"]
+        {
             assert_eq!(parse_past_time(text, 3 * day_ms), Ok(day_ms), "{text}");
         }
         for text in ["", "1970-01-02", "08:00", "3", "4d", "yesterday"] {

@@ -163,7 +163,8 @@ impl Blobs {
         digest: Digest,
         as_of: AsOf,
     ) -> Result<BlobInfo, ReadError> {
-        let find = |view: View| if has_lasting_entry(&view, repository, &digest)? { view.blob(&digest) } else { Ok(None) };
+        let find =
+            |view: View| if has_lasting_entry(&view, repository, &digest)? { view.blob(&digest) } else { Ok(None) };
         let reads = &self.metadata.reads;
         if reads.is_recovered()
             && let Some(row) = reads.local_view().and_then(find).map_err(ReadFault::from)?

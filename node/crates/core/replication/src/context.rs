@@ -88,7 +88,8 @@ impl Context {
     pub(crate) fn blob_info(&self, digest: &Digest) -> Result<BlobInfo, state::view::Error> {
         let info = self.cluster.blob_info(digest)?;
         let is_missing = info.blob.is_some() && !info.is_local();
-        let is_handoff = is_missing && (self.handoffs.contains(digest) || info.holders.is_empty() && self.is_restoring());
+        let is_handoff =
+            is_missing && (self.handoffs.contains(digest) || info.holders.is_empty() && self.is_restoring());
         Ok(BlobInfo { is_handoff, ..info })
     }
 

@@ -1,8 +1,8 @@
 //! Brings back the blobs that no member holds, by fetching them from a backup.
 //!
 //! These blobs are in no backlog, so a worker walks the blob rows and starts ordinary fetches. It stores nothing but
-//! replicas: after a restart, it finds what is left in the same way. Each replica that it reports enters the backlogs of
-//! the other members.
+//! replicas: after a restart, it finds what is left in the same way. Each replica that it reports enters the backlogs
+//! of the other members.
 
 use std::sync::Arc;
 use std::time::Duration;

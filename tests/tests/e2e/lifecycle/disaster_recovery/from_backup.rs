@@ -48,7 +48,8 @@ impl Site {
             }
         };
         let key = quoted(drill.cluster.directory().join("backup.key").display());
-        let schedule = [("backup.interval", quoted("1s")), ("backup.keep", "1000".to_owned()), ("backup.key_file", key)];
+        let schedule =
+            [("backup.interval", quoted("1s")), ("backup.keep", "1000".to_owned()), ("backup.key_file", key)];
         drill.cluster.stop(0).await;
         drill.cluster.configure(0, &[&access[..], &schedule[..], &[destination][..]].concat());
         drill.start(0).await;
@@ -69,7 +70,7 @@ impl Site {
         registry.pull_image_with_retries(repository, tag, &image(seed), WAIT_TIMEOUT).await.expect(tag);
     }
 
-    /// Waits for a backup that starts after this call. Returns a time after which no backup with later changes is dated.
+    /// Waits for a backup that starts after this call. Returns a time that selects no backup with later changes.
     async fn await_backup(&self) -> String {
         let mut times = vec![0];
         for _ in 0..4 {
@@ -139,7 +140,10 @@ async fn practise_and_restore(mut site: Site, destination: &Path) {
             registry.expect(head, StatusCode::OK).await.expect("the backup has the blob");
         }
         let put = || async {
-            registry.put_manifest("team/app", "again", &image(seed).manifest).await.map_err(|error| format!("{error:?}"))
+            registry
+                .put_manifest("team/app", "again", &image(seed).manifest)
+                .await
+                .map_err(|error| format!("{error:?}"))
         };
         wait::until("the manifest to be accepted", WAIT_TIMEOUT, put).await;
     }
@@ -222,7 +226,8 @@ async fn restore_takes_the_newest_intact_backup_up_to_a_time() {
 #[ignore = "runs by area"]
 async fn namespace_returns_as_it_was_and_nothing_else_changes() {
     let mut site = Site::start(1, None).await;
-    for (repository, tag, seed) in [("payments/api", "prod", 1), ("payments/web", "v1", 2), ("payments-2/api", "v1", 3)] {
+    for (repository, tag, seed) in [("payments/api", "prod", 1), ("payments/web", "v1", 2), ("payments-2/api", "v1", 3)]
+    {
         site.push(repository, tag, seed).await;
     }
     let time = site.await_backup().await;

@@ -47,7 +47,8 @@ pub(crate) async fn read_directly(
 
 /// See [`crate::Handle::find_source`].
 pub(crate) async fn find_source(fetcher: &Fetcher, digest: Digest) -> Result<(), FetchError> {
-    let request = ReadRequest { digest, start: 0, end: 0, with_hashes: false, relay: false, sibling: None, slice: None };
+    let request =
+        ReadRequest { digest, start: 0, end: 0, with_hashes: false, relay: false, sibling: None, slice: None };
     let mut failover = Failover::default();
     loop {
         let info = fetcher.context.cluster.blob_info(&digest);

@@ -239,7 +239,8 @@ async fn open(
     if source.is_backup && source.node == context.cluster.node() {
         return network::read_backup(context, request).await;
     }
-    let transfer = network::route(context, source.node, &[fetch.digest], CallKind::Download, Priority::Background).await?;
+    let transfer =
+        network::route(context, source.node, &[fetch.digest], CallKind::Download, Priority::Background).await?;
     fetch.set_transfer(transfer.clone());
     network::read(context, transfer, request, fetch.blob.size).await
 }

@@ -15,7 +15,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::server_queue::{OpenReplica, ReadQueue, check_range, collect, into_opened, open, open_backup, send, send_opened};
+use super::server_queue::{
+    OpenReplica, ReadQueue, check_range, collect, into_opened, open, open_backup, send, send_opened,
+};
 use super::server_relay::{self, send_upload};
 use super::sketches::{self, Cells};
 use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, server_sibling, unavailable};

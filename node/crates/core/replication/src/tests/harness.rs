@@ -28,9 +28,8 @@ use crate::context::cluster::{Cluster, Target, group_targets};
 use crate::handle::Services;
 use crate::model::config::Config;
 use crate::model::metadata::{
-    UnheldPage,
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, PeerName, ReplicaCount, ReplicaTargets,
-    Shortfall,
+    Shortfall, UnheldPage,
 };
 use crate::model::receivers::Receivers;
 

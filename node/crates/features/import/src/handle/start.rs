@@ -8,7 +8,8 @@ use boxed::boxed;
 use consensus::Origin;
 use parking_lot::Mutex;
 use proto::admin::{
-    ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, PlannedRestore, RemoteConnection, StartImportRequest,
+    ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, PlannedRestore, RemoteConnection,
+    StartImportRequest,
 };
 use remotes::OperationError;
 use state::access::covers;

@@ -78,7 +78,8 @@ impl Backups {
                 loaded => return loaded.map_err(|error| failed(&location, &error)),
             }
         }
-        let oldest = backups.iter().filter(|backup| !backup.is_taken_by(at_ms)).filter_map(StoredBackup::taken_ms).min();
+        let oldest =
+            backups.iter().filter(|backup| !backup.is_taken_by(at_ms)).filter_map(StoredBackup::taken_ms).min();
         Err(Failure::Permanent(match oldest {
             Some(ms) => format!("{location} has no intact backup from then; the next is of {} UTC", format_utc(ms)),
             None => format!("{location} has no intact backup of this cluster"),

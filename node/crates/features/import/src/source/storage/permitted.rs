@@ -169,7 +169,9 @@ impl NodeSources {
     /// Compares names only. [`NodeSources::open`] also resolves symbolic links.
     pub fn permits(&self, location: &str) -> bool {
         let permitted = self.permitted.lock();
-        permitted.bucket(location).is_some() || permitted.has_directory(location) || self.backups.file_of(location).is_some()
+        permitted.bucket(location).is_some()
+            || permitted.has_directory(location)
+            || self.backups.file_of(location).is_some()
     }
 
     /// `default_repository` receives the entries of a layout that name no repository.

@@ -179,7 +179,13 @@ fn advise_on_loss(view: &View, conditions: &Conditions, regions: &[Region], grou
     Ok(format!("First {first}. If they stay lost, {}", resupply(view, group)?))
 }
 
-fn add_lost(report: &mut Report, view: &View, conditions: &Conditions, group: &Group, at_least: &str) -> Result<(), Error> {
+fn add_lost(
+    report: &mut Report,
+    view: &View,
+    conditions: &Conditions,
+    group: &Group,
+    at_least: &str,
+) -> Result<(), Error> {
     let mut regions = view.regions()?;
     regions.retain(|region| !region.is_witness() && region.state() != MemberState::Leaving);
     let mut total_bytes = 0;

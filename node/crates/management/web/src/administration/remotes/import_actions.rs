@@ -53,11 +53,10 @@ async fn settings_form(request: PageRequest) -> Result<Form, Error> {
     };
     let settings = import.settings.unwrap_or_default();
     let address = Field::text("url", "Source").required().placeholder("https://old.example.com");
-    let address =
-        address.help(
-            "A registry, or a directory, tar file or `s3://` URL that a node's configuration permits. To restore \
+    let address = address.help(
+        "A registry, or a directory, tar file or `s3://` URL that a node's configuration permits. To restore \
              images from this cluster's backup, use `backup:`, or `backup:3h` for one that is three hours old.",
-        );
+    );
     let every = (settings.every_ms > 0).then(|| exact_duration(settings.every_ms));
     let via = common::via_field(&request, "Run in", &settings.via).await?;
     Ok(form.fields(common::connection_fields(address, &import.remote)).fields([
