@@ -47,6 +47,8 @@ struct HealthState {
     /// Replicas being rehashed. Each channel closes on completion.
     rehashing: HashMap<ReplicaId, watch::Receiver<()>>,
     loss_budget: LossBudget,
+    /// The store's files have been compared with its rows since the process started.
+    is_reconciled: bool,
     damage: damage::Damage,
     refused: refused::RefusedReplicas,
 }
@@ -88,6 +90,16 @@ impl ReplicaHealth {
     /// True if no more replicas are marked lost until the operator confirms.
     pub(crate) fn needs_confirmation(&self) -> bool {
         self.state.lock().loss_budget.needs_confirmation()
+    }
+
+    /// True while the metadata may list replicas that this store has lost.
+    pub(crate) fn has_unreported_losses(&self) -> bool {
+        let state = self.state.lock();
+        !state.is_reconciled || !state.bad.is_empty() || state.loss_budget.needs_confirmation()
+    }
+
+    pub(crate) fn mark_reconciled(&self) {
+        self.state.lock().is_reconciled = true;
     }
 
     /// True if `missing` of `held` replicas may be marked lost. Otherwise the node starts waiting for the operator's

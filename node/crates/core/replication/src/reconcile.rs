@@ -141,7 +141,7 @@ impl Reconciler {
             }
             match self.report_missing(is_restored).await {
                 Ok(true) => {}
-                Ok(false) => return,
+                Ok(false) => return self.health.mark_reconciled(),
                 Err(error) => {
                     warn!(
                         code = "reconciliation_failed",

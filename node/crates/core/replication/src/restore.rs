@@ -49,6 +49,8 @@ pub(crate) async fn run(fetcher: &Arc<Fetcher>) {
     let Some(source) = context.restore.source.lock().clone() else { return };
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
+        // A store that has survived may have deleted files since the backup. Their rows hide them from a pass.
+        let is_final = !fetcher.health.has_unreported_losses();
         let pass = copy_all(fetcher, source.as_ref()).await;
         let pass = pass.unwrap_or_else(|error| Pass { last_error: Some(error.to_string()), ..Pass::default() });
         if let Some(error) = pass.last_error {
@@ -58,8 +60,12 @@ pub(crate) async fn run(fetcher: &Arc<Fetcher>) {
         } else if pass.has_copied {
             // The next pass shows whether all replicas were recorded.
             tokio::time::sleep(RETRY_MIN).await;
-        } else {
+        } else if is_final {
             break;
+        } else {
+            while fetcher.health.has_unreported_losses() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
         }
     }
     source.finish().await;

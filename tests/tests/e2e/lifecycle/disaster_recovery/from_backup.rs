@@ -189,7 +189,12 @@ async fn restore_takes_the_newest_intact_backup_up_to_a_time() {
     let earlier = site.await_backup().await;
     site.push("team/app", "prod", 2).await;
     site.await_backup().await;
-    site.drill.cluster.destroy(0);
+    // The store survives the first loss, but without the files that the backup's rows name.
+    site.drill.cluster.kill(0);
+    site.drill.run("paris", "longshore-node reset --yes --config node.toml").await;
+    for file in files_under(&site.drill.cluster.regions[0].data().join("blobs/data")) {
+        fs::remove_file(file).expect("a replica can be deleted");
+    }
     site.configure_paris(None);
     let newest = site.backups().pop().expect("a backup");
     let bytes = fs::read(&newest).expect("a backup");
@@ -207,6 +212,9 @@ async fn restore_takes_the_newest_intact_backup_up_to_a_time() {
     for (options, seed) in [(String::new(), 2), (format!("--at {earlier}"), 1)] {
         site.drill.run("paris", &format!("{restore} --from backups --key-file backup.key {options}")).await;
         site.drill.start(0).await;
+        site.drill.cluster.await_ready().await;
+        site.cli("wait --for synced").await;
+        site.cli("verify").await;
         site.pull(0, "team/app", "prod", seed).await;
         site.drill.cluster.destroy(0);
     }

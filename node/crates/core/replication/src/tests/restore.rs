@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use domain::{ByteRange, Digest};
+use domain::{ByteRange, Digest, ReplicaId};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use state::rows;
@@ -109,6 +110,7 @@ async fn restore_outlasts_an_outage_and_ends_without_absent_or_corrupt_blobs() {
     backup.blobs.get_mut(&lost[1].0).unwrap().1 = content(3 * MIB, 99);
     backup.is_down.store(true, Ordering::SeqCst);
     let backup = attach(&node, backup);
+    node.health.mark_reconciled();
     let progress = || node.context.restore.progress.lock().clone();
     let outage = async {
         until("the outage is reported", || progress().is_some_and(|progress| progress.error.is_some())).await;
@@ -122,6 +124,21 @@ async fn restore_outlasts_an_outage_and_ends_without_absent_or_corrupt_blobs() {
     assert_eq!(held, [false, false, true, true, true]);
     assert!(backup.is_finished.load(Ordering::SeqCst) && progress().is_none());
     assert!(matches!(read(&node, lost[0].0, &lost[0].1, 0, 100).await, Err(FetchError::NoHolder { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_waits_for_the_losses_of_a_surviving_store() {
+    let (cluster, node, _other) = two_nodes().await;
+    let (backup, lost) = lose(&cluster, &[100]).await;
+    let row = (lost[0].0, node.id);
+    cluster.change(|rows| rows.holders.insert(row, ReplicaId([7; 16])));
+    attach(&node, backup);
+    let mut running = std::pin::pin!(restore::run(&node.fetcher));
+    assert!(tokio::time::timeout(Duration::from_millis(300), &mut running).await.is_err());
+    cluster.change(|rows| rows.holders.remove(&row));
+    node.health.mark_reconciled();
+    tokio::time::timeout(DEADLINE, running).await.unwrap();
+    assert!(cluster.rows().holders.contains_key(&row));
 }
 
 #[tokio::test(flavor = "multi_thread")]
