@@ -1029,8 +1029,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: longshore }
             exp_annotations:
-              summary: No scheduled backup has succeeded for two intervals
-              description: Take one with `cluster-cli backup`, then read the logs of the nodes.
+              summary: There is no complete backup from the last two intervals
+              description: Run `cluster-cli status` to see what is left to copy, and any failure.
               runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorebackupoverdue
 
   - name: LongshoreBackupOverdue is silent (backups are off)

@@ -338,12 +338,16 @@ groups:
         expr: |
           time() - max by (job) (longshore_backup_last_success_timestamp_seconds)
           > 2 * min by (job) (longshore_backup_interval_seconds > 0)
+          unless (
+            max by (job) (longshore_backup_last_success_timestamp_seconds) == 0
+            and sum by (job) (increase(longshore_backup_sent_bytes_total[1h])) > 0
+          )
         for: 30m
         labels:
           severity: critical
         annotations:
-          summary: No scheduled backup has succeeded for two intervals
-          description: Take one with `cluster-cli backup`, then read the logs of the nodes.
+          summary: There is no complete backup from the last two intervals
+          description: Run `cluster-cli status` to see what is left to copy, and any failure.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorebackupoverdue
 
       - alert: LongshoreBackupFailing

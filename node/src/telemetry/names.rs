@@ -201,7 +201,7 @@ metrics! {
         "Time of the newest complete backup of this node, as a Unix timestamp; 0 before the first";
     BACKUP_FAILURES Counter "longshore_backup_failures" "Scheduled backups that failed on this node";
     BACKUP_INTERVAL Gauge "longshore_backup_interval_seconds" "Time between scheduled backups; 0 when they are off";
-    BACKUP_PENDING Gauge "longshore_backup_pending_bytes" "Bytes of blobs that this node's newest backup may still lack";
+    BACKUP_PENDING Gauge "longshore_backup_pending_bytes" "Bytes of blobs that this node's newest backup lacks";
     BACKUP_SENT Counter "longshore_backup_sent_bytes" "Bytes of blobs that this node has stored in backups";
     BACKUP_REPAIRS Counter "longshore_backup_repaired_blobs"
         "Damaged or missing blobs that this node has written to the backup destination again";

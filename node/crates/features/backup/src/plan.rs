@@ -54,12 +54,25 @@ impl History {
         interval.checked_sub(Duration::from_millis(now_ms - past_time_ms(name, now_ms)?))
     }
 
-    /// All but the last `keep` backups. The newest complete one stays, however many incomplete ones follow it.
-    pub(crate) fn expired(&self, keep: u64) -> Vec<StoredBackup> {
-        let count = self.backups.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
+    /// All but the last `keep` backups, oldest first. The newest complete one stays, however many incomplete ones
+    /// follow it. An incomplete one that was replaced early does not count, or purges could rotate out the history.
+    pub(crate) fn expired(&self, keep: u64, interval: Duration) -> Vec<StoredBackup> {
         let complete = self.newest_complete();
-        let expired = self.backups[..count].iter().filter(|(name, _)| Some(name) != complete);
-        expired.map(|(_, backup)| backup.clone()).collect()
+        let mut expired = Vec::new();
+        let mut counted = 0;
+        let mut next_seconds = u64::MAX;
+        for (name, backup) in self.backups.iter().rev() {
+            // The times in names are rounded down.
+            let is_early = next_seconds.saturating_sub(name.unix_seconds) < interval.as_secs().saturating_sub(1);
+            let is_replaced = is_early && backup.has_blobs() && !backup.is_complete;
+            counted += u64::from(!is_replaced);
+            if (is_replaced || counted > keep) && Some(name) != complete {
+                expired.push(backup.clone());
+            }
+            next_seconds = name.unix_seconds;
+        }
+        expired.reverse();
+        expired
     }
 }
 
@@ -111,7 +124,7 @@ mod tests {
     }
 
     fn expired(backups: &[StoredBackup], keep: u64) -> Vec<u64> {
-        let expired = History::new(&paris(), backups.to_vec(), true).expired(keep);
+        let expired = History::new(&paris(), backups.to_vec(), true).expired(keep, Duration::from_secs(1));
         expired.into_iter().map(|backup| backup.name.unwrap().sequence).collect()
     }
 
@@ -138,6 +151,13 @@ mod tests {
         let backups = [complete(paris(), 1, 1), complete(paris(), 2, 2), incomplete(3), incomplete(4)];
         assert_eq!(expired(&backups, 1), [1, 3]);
         assert_eq!(History::new(&paris(), backups.to_vec(), true).last_success_ms(9_000), Some(2_000));
+    }
+
+    #[test]
+    fn backups_that_are_replaced_early_rotate_out_no_others() {
+        let backups = vec![complete(paris(), 1, 1), complete(paris(), 2, 2), incomplete(3), incomplete(4), incomplete(5)];
+        let expired = History::new(&paris(), backups.clone(), true).expired(3, Duration::from_hours(6));
+        assert_eq!(expired, backups[2..4]);
     }
 
     #[test]

@@ -265,7 +265,7 @@ impl Schedule {
     async fn clean_up(&self, destination: &Destination, pruner: &Pruner) {
         let expire = async {
             let catalog = destination.run(Destination::catalog).await?;
-            pruner.expire(&catalog, self.history(&catalog).expired(self.settings.keep)).await
+            pruner.expire(&catalog, self.history(&catalog).expired(self.settings.keep, self.settings.interval)).await
         };
         let location = &self.settings.location;
         let expired = expire.await.map_err(|error| location.describe("delete expired backups from", &error));

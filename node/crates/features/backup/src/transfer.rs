@@ -255,7 +255,7 @@ impl Transfer {
             });
             record.await?;
             let digest = blob.digest;
-            tracing::warn!(code = "backup_blob_repaired", %digest, "damaged or missing blob written to the backup again");
+            tracing::warn!(code = "backup_blob_repaired", %digest, "damaged or missing blob was backed up again");
         } else if condition == Condition::Missing {
             sender.send(blob, 0).await?;
         }

@@ -64,8 +64,8 @@ pub fn warnings<'a>(nodes: impl IntoIterator<Item = &'a Node>, have_all_answered
     }
     let schedules = nodes.iter().filter_map(|node| node.backups.as_ref()).collect_vec();
     if schedules.is_empty() {
-        let message = "the cluster has images, but no backup; repeat `cluster-cli init` or `join` on a member's machine \
-                       with --backup DESTINATION";
+        let message = "the cluster has images, but no backup; on a member's machine, repeat `cluster-cli init` or \
+                       `join` with --backup DESTINATION";
         return vec![(ProblemCode::NoBackup, message.to_owned())];
     }
     let overdue = match newest(&nodes) {

@@ -197,7 +197,7 @@ problem_codes! {
             "The watermark cannot be updated" =>
                 "Let the node write WATERMARK, and expire its old versions in a bucket.";
         BackupIncomplete = "backup_incomplete": "The first copy of the blobs into the node's backups has failed.",
-            "The backup lacks blobs" => "Check the destination's free space and permissions. The node retries by itself.";
+            "The backup lacks blobs" => "Check the free space and permissions of the backup destination.";
         BackupNotPruned = "backup_not_pruned": "Expired backups, or the blobs that only they need, were not deleted.",
             "Old backups are kept" => "Allow deletions at the destination, or move away the file that cannot be read.";
         PausedAfterRestore = "paused_after_restore": "A restore or recovery paused a mirror or an import.",
