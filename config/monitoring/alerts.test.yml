@@ -1033,6 +1033,20 @@ tests:
               description: Run `cluster-cli status` to see what is left to copy, and any failure.
               runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorebackupoverdue
 
+  - name: LongshoreBackupOverdue is silent (the first copy is running)
+    interval: 1m
+    input_series:
+      - series: longshore_backup_last_success_timestamp_seconds{job="longshore",region="paris"}
+        values: 0+0x90
+      - series: longshore_backup_interval_seconds{job="longshore",region="paris"}
+        values: 60+0x90
+      - series: longshore_backup_sent_bytes_total{job="longshore",region="paris"}
+        values: 0+1000x90
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: LongshoreBackupOverdue
+        exp_alerts: []
+
   - name: LongshoreBackupOverdue is silent (backups are off)
     interval: 1m
     input_series:

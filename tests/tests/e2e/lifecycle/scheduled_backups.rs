@@ -1,5 +1,7 @@
 //! Scheduled backups: restore, retention, restarts, and destinations that fail or hang.
 
+mod blobs;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -17,7 +19,6 @@ use tests::{logs, wait};
 
 use crate::manual::runbooks::Drill;
 
-const RUNBOOK: &str = include_str!("../../../../docs/operating/disaster-recovery.md");
 const LAST_SUCCESS: &str = "longshore_backup_last_success_timestamp_seconds";
 const FAILURES: &str = "longshore_backup_failures_total";
 const STATUS: &str = "cluster-cli status --check --endpoint unix:$PWD/paris/data/admin.sock";
@@ -95,11 +96,14 @@ async fn await_fresh_backup(drill: &Drill) {
     }
 }
 
-/// Deletes the metadata of paris, follows the manual, and checks that the new incarnation keeps the old backups.
+/// Deletes the metadata of paris, restores its newest backup, and checks that the new incarnation keeps the old backups.
 async fn restore(drill: &mut Drill) {
     drill.run("paris", "longshore-node reset --yes --config node.toml").await;
     let before = list(drill, "paris").await;
-    let printed = drill.follow_section(RUNBOOK, "Restore a scheduled backup").await;
+    drill.run("paris", "longshore-node backup fetch newest.backup --config node.toml").await;
+    let restore = "longshore-node restore newest.backup --region paris --key-file backup.key --config node.toml";
+    let printed = drill.run("paris", restore).await;
+    drill.start(0).await;
     assert!(printed.contains("Operators stay logged in"), "the keys were not restored: {printed}");
     drill.cluster.await_ready().await;
     let first = await_above(drill, 0, LAST_SUCCESS, 0).await;
@@ -142,7 +146,7 @@ async fn cluster_is_restored_from_a_bucket_after_an_interrupted_upload() {
     tokio::time::timeout(WAIT_TIMEOUT, store.proxy.await_held()).await.expect("a multipart upload starts");
     let last_success = metric(&drill.cluster.regions[0], LAST_SUCCESS).await.expect("a metric");
     drill.cluster.kill(0);
-    let leftovers = [store.server.uploads(), store.server.objects(".part")].concat();
+    let leftovers = [store.server.uploads(), store.server.objects("/uploads/")].concat();
     assert_eq!(leftovers.len(), 2, "{leftovers:?}");
     store.proxy.heal();
     drill.cluster.restart(0);
@@ -210,7 +214,7 @@ async fn only_own_backups_and_leftovers_are_deleted() {
         if path(&drill, &first).exists() { Err("it exists".to_owned()) } else { Ok(()) }
     })
     .await;
-    assert_eq!(list(&drill, "paris").await.len(), 1);
+    assert_eq!(list(&drill, "paris").await.iter().filter(|name| !foreign.contains(name)).count(), 1);
     assert!(!path(&drill, &leftover).exists());
     assert!(foreign.iter().all(|name| path(&drill, name).exists()));
     drill.cluster.finish().await;

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn backups_that_are_replaced_early_rotate_out_no_others() {
-        let backups = vec![complete(paris(), 1, 1), complete(paris(), 2, 2), incomplete(3), incomplete(4), incomplete(5)];
+        let backups =
+            vec![complete(paris(), 1, 1), complete(paris(), 2, 2), incomplete(3), incomplete(4), incomplete(5)];
         let expired = History::new(&paris(), backups.clone(), true).expired(3, Duration::from_hours(6));
         assert_eq!(expired, backups[2..4]);
     }

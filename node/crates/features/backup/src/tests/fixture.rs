@@ -223,7 +223,9 @@ impl Writer {
     /// Keeps one backup, and returns the number of blobs deleted.
     pub(crate) async fn clean_up(&self) -> io::Result<u64> {
         let catalog = self.sender.destination.catalog()?;
-        self.pruner.expire(&catalog, History::new(&self.series, catalog.scheduled(), true).expired(1, INTERVAL)).await?;
+        self.pruner
+            .expire(&catalog, History::new(&self.series, catalog.scheduled(), true).expired(1, INTERVAL))
+            .await?;
         self.pruner.prune().await
     }
 }

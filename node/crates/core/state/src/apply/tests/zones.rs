@@ -37,6 +37,27 @@ fn blob_is_barred_only_if_every_repository_that_has_it_is_strict() {
     assert!(barred(&fixture, 2).is_empty());
 }
 
+fn backed_up(fixture: &Fixture, region: u32) -> (Vec<u8>, Vec<String>) {
+    let mut digests = Vec::new();
+    let left_out = fixture.view().visit_blobs_to_back_up(RegionId(region), &mut |digest, _| digests.push(digest));
+    ((1..=20).filter(|number| digests.contains(&digest(*number))).collect(), Vec::from_iter(left_out.unwrap()))
+}
+
+#[test]
+fn backup_has_the_trash_and_leaves_out_what_is_barred() {
+    let mut fixture = strict_eu();
+    fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(86_400_000), ..policy("eu") }));
+    fixture.record("eu/app", 2, 1);
+    fixture.record("team/app", 2, 1);
+    assert_eq!(backed_up(&fixture, 3), (vec![2], vec![]));
+    fixture.record("eu/app", 1, 1);
+    fixture.replicate(2, &[1]);
+    fixture.put_ok(put("eu/app", 100, &[1], &["v1"]));
+    fixture.run(Command::DeleteManifest { repository: repo("eu/app"), digest: digest(100) });
+    assert_eq!(backed_up(&fixture, 3), (vec![2], vec!["eu".to_owned()]));
+    assert_eq!(backed_up(&fixture, 2), (vec![1, 2], vec![]));
+}
+
 #[test]
 fn trashed_blob_stays_barred() {
     let mut fixture = strict_eu();

@@ -40,6 +40,20 @@ fn pull(fixture: &mut Fixture, numbers: &[u8]) -> bool {
     (!manifests.is_empty()).then(|| fixture.run_ok(Command::RecordPulls { manifests })).is_some()
 }
 
+#[test]
+fn cached_images_need_no_backup() {
+    let mut fixture = three_images();
+    let needs = |fixture: &Fixture| {
+        let view = fixture.view();
+        let mut blobs = Vec::new();
+        view.visit_blobs_to_back_up(domain::RegionId(1), &mut |digest, _| blobs.push(digest)).unwrap();
+        (view.has_images_outside_caches().unwrap(), blobs)
+    };
+    assert_eq!(needs(&fixture), (false, vec![]));
+    fixture.store_as(None, put("team/app", 110, &[9], &["v1"])).unwrap();
+    assert_eq!(needs(&fixture), (true, vec![digest(9)]));
+}
+
 /// Untagged images 101 to 103, each with its own layer and the shared layer 9.
 fn three_images() -> Fixture {
     let mut fixture = with_cache();
