@@ -1,7 +1,8 @@
 //! Creates what `--backup` needs on the machine: the key, the directory, and the service's access to it.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use domain::digest::encode_hex;
@@ -42,10 +43,16 @@ impl Machine {
                 variables.push(("LONGSHORE_BACKUP_DIRECTORY", scratch.join("backups")));
             }
         }
-        if let Some(missing) = key_file(config).filter(|file| !file.exists()) {
-            check_writable(missing)?;
+        if let Some(file) = key_file(config).filter(|file| !file.exists() || file.parent() == self.path.parent()) {
             let temporary = scratch.join("backup.key");
-            self.write_key(&temporary)?;
+            match fs::read(file) {
+                Ok(key) => self.write_file(&temporary, &key, 0o640)?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    check_writable(file)?;
+                    self.write_key(&temporary)?;
+                }
+                Err(error) => return Err(Failure::io("read", file, &error, "")),
+            }
             variables.push(("LONGSHORE_BACKUP_KEY_FILE", temporary));
         }
         Ok(variables)
@@ -69,6 +76,7 @@ impl Machine {
         }
         let Some(file) = key_file(config) else { return Ok(()) };
         if file.symlink_metadata().is_ok() {
+            self.share_with_node(file)?;
             errln!("backups use the existing key {}", file.display());
         } else {
             self.write_key(file)?;
@@ -77,6 +85,19 @@ impl Machine {
         errln!("keep a copy away from this machine and from the backups, such as in a password manager");
         errln!("without it, a restore loses the cluster's keys and stored secrets");
         Ok(())
+    }
+
+    /// A key that was copied from another machine belongs to root alone.
+    fn share_with_node(&self, file: &Path) -> Result<(), Failure> {
+        let Some(user) = self.user.as_ref().filter(|_| file.parent() == self.path.parent()) else { return Ok(()) };
+        let share = || -> io::Result<()> {
+            if fs::metadata(file)?.uid() != user.uid.as_raw() {
+                chown(file, None, Some(user.gid.as_raw()))?;
+                fs::set_permissions(file, Permissions::from_mode(0o640))?;
+            }
+            Ok(())
+        };
+        share().map_err(|error| Failure::io("share", file, &error, "give it the group longshore and mode 640"))
     }
 
     fn write_key(&self, path: &Path) -> Result<(), Failure> {
