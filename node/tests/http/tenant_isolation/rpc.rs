@@ -67,7 +67,7 @@ fn message(method: &str) -> Vec<u8> {
         }
         "ExpandDigest" => {
             let digest = tests::image::Image::new(2, &[100]).manifest.digest;
-            encode::<admin::ExpandDigestRequest>(json!({ "repository": repository, "digest": digest[..19] }))
+            encode::<admin::ExpandDigestRequest>(json!({ "repository": repository, "digest": &digest[..19] }))
         }
         "Search" => encode::<admin::SearchRequest>(json!({ "q": "api" })),
         "FindImages" => encode::<admin::FindImagesRequest>(json!({ "advisory": "CVE-2099-0001" })),
