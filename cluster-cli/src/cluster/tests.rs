@@ -63,6 +63,7 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         problems: Vec::new(),
         warnings: Vec::new(),
         backups: None,
+        needs_backup: false,
     }
 }
 
