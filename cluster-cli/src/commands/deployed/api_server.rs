@@ -1,7 +1,7 @@
 //! Sends requests to the Kubernetes API server, with the pod's service account.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 use http::header::AUTHORIZATION;
@@ -107,7 +107,7 @@ impl ApiServer for InCluster {
             if head.status == StatusCode::OK {
                 return value.map_err(ApiError::other);
             }
-            let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let status = value.unwrap_or_default();
             Err(ApiError {
                 status: Some(head.status),
