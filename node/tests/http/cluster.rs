@@ -303,18 +303,11 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let limits = node_http::Limits::new(settings);
     let remotes = remotes::Remotes::new(&metadata, upstream::NodeSettings::default());
     let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes, &tasks);
-    let pulls = pull_log::Settings {
-        directory: folder.join("pulls"),
-        keep_ms: Some(3_600_000),
-        bytes_max: 1 << 20,
-        cluster: metadata.identity().cluster.to_string(),
-        is_new_node: true,
-    };
     let routes = node_http::routes(
         registry,
         cache,
         &events::Handle::start(metadata.clone(), &tasks),
-        pull_log::PullLog::start(pulls, &tasks),
+        start_pull_log(&folder, &metadata, &tasks),
         authorizer.into(),
         limits.clone(),
         tasks.clone(),
@@ -322,6 +315,17 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let serving = node_http::serve(http_listener, None, routes, limits, tasks.token(), tasks.clone());
     tasks.spawn_fallible(TaskKind::Listener, "http listener", serving);
     Node { http_address, peer, metadata, blobs, paused_rpcs, tasks, _ports: ports }
+}
+
+fn start_pull_log(folder: &Path, metadata: &consensus::Handle, tasks: &Tasks) -> pull_log::PullLog {
+    let settings = pull_log::Settings {
+        directory: folder.join("pulls"),
+        keep_ms: Some(3_600_000),
+        bytes_max: 1 << 20,
+        cluster: metadata.identity().cluster.to_string(),
+        is_new_node: true,
+    };
+    pull_log::PullLog::start(settings, tasks)
 }
 
 /// Holds back the calls whose path ends with the text in `paused`.
