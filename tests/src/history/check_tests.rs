@@ -591,6 +591,23 @@ fn rejection_orders_unknown_push_before_concurrent_pushes() {
     assert_eq!(history.assert_consistent().assumed, 1);
 }
 
+/// The condition was checked after the upload, and before the other put took the first tag.
+#[test]
+fn failed_condition_orders_unknown_push_before_concurrent_put() {
+    let mut history = HistoryBuilder::default();
+    history.add(push("c1"), success(201, 1));
+    history.add(push("layer"), success(201, 2));
+    history.add(put("m1", &["b"]), success(201, 3));
+    history.add_unknown(push("c2"));
+    let current = ResponseDetail::Current(Some("m1".into()));
+    history.add(push("empty"), success(201, 4));
+    history.add_concurrent([
+        (put_if("m2", &["a", "b"], Condition::Absent), Reply(412, None, current)),
+        (put("s1", &["a"]), success(201, 7)),
+    ]);
+    assert_eq!(history.assert_consistent().assumed, 1);
+}
+
 /// The session owner was unreachable. The receiving node confirmed the blob with a read, at the revision of another
 /// write.
 #[test]

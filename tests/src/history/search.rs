@@ -284,15 +284,15 @@ impl<'a> Search<'a> {
 
     /// Candidate revisions for a write, latest first: the latest possible one, and one before each conflicting request.
     ///
-    /// Positions between those are equivalent, except for a response that lists a manifest's missing blobs. It has no
-    /// revision, and may come from a state that had this write but not yet other writes that affect it.
+    /// Positions between those are equivalent, except for a refusal. It has no revision, and may come from a state that
+    /// had this write but not yet other writes that affect it.
     fn candidate_revisions(&self, write: usize, first: &Violation) -> Vec<u64> {
         let lower_bound = self.bounds.lower_bound[write];
         let conflicts_with =
             |index: usize, event: &Event| conflicts(self.contents, &self.events[index].request, &event.request);
         let is_affected_refusal = |index: &usize| {
             let event = &self.events[*index];
-            event.response().is_some_and(|response| matches!(response.detail, ResponseDetail::Missing(_)))
+            event.response().is_some_and(|response| response.revision.is_none())
                 && self.bounds.upper_bound[*index] >= first.at
                 && conflicts_with(write, event)
         };
