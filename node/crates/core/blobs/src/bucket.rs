@@ -10,6 +10,7 @@
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.<bytes>  empty pointer object for a larger blob; written last
 //! large/<3 hex of the copy id>/<copy id>            the data of that larger blob
 //! tried/<id>/                                       temporary objects of a capability check
+//! tried/claim/<round>/<identity>                    temporary votes for the content of STORE
 //! shared/<member>/                                  the same layout for another member that shares the bucket
 //! ```
 //!
@@ -22,6 +23,7 @@
 //! sections         the other stores in a shared bucket
 //! watermark        the newest metadata that has used the store
 //! ownership        which store a bucket belongs to
+//! agreement        decides between concurrent claims without conditional creates
 //! capabilities     saved probe results, and the settings derived from them
 //! check            the list of probes, and how they are run
 //! probe            the individual probes
@@ -45,6 +47,7 @@
 //! xml              reading of XML responses
 //! ```
 
+mod agreement;
 mod capabilities;
 mod check;
 mod circuit_breaker;

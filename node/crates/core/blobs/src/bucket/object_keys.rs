@@ -81,6 +81,11 @@ impl ObjectKeys {
         self.key("tried")
     }
 
+    /// The parent of the votes for the store's identity. Like probe objects, they do not count as content.
+    pub(super) fn votes(&self) -> Path {
+        self.key("tried/claim")
+    }
+
     /// The keys for one capability check.
     pub(super) fn for_probe(&self, id: StoreId) -> ObjectKeys {
         ObjectKeys::with_prefix(&format!("{}tried/{id}", self.prefix))

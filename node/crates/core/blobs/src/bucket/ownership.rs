@@ -4,7 +4,6 @@ use std::future::ready;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use domain::{ClusterId, MemberId, StorageKind, StoreApplicant, StoreId, StoreIdentity};
@@ -13,15 +12,12 @@ use object_store::path::Path as Key;
 use object_store::{Error, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, PutPayload};
 use runtime::clock;
 
-use super::{Bucket, BucketConfig, run_on_new_thread, to_io_error};
+use super::{Bucket, BucketConfig, agreement, run_on_new_thread, to_io_error};
 use crate::disk::format::{FormatError, format_as, write_store_file};
 use crate::disk::{
     BucketUnavailable, Layout, StoreMarker, encode_identity, if_exists, parse_identity, read_identity, refuse_newer,
 };
 use crate::model::BucketSection;
-
-/// On a server without conditional writes, how long to wait for concurrent claims before reading back the winner.
-const CLAIM_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 fn read_small_object(bucket: &Bucket, key: &Key) -> io::Result<Option<Bytes>> {
     if_exists(bucket.run_read(async { bucket.objects.get(key).await?.bytes().await }).map_err(to_io_error))
@@ -224,10 +220,30 @@ pub(super) fn claim(
     if let Some(found) = read_marker(bucket)? {
         return Ok(found);
     }
-    let key = bucket.keys.store_marker();
     // Ignore the marker itself: another node may just have written it.
-    require_empty(bucket, &key)?;
-    let identity = StoreMarker { store: runtime::random::store_id(), cluster, member: Some(member), bucket: top };
+    if let Err(error) = require_empty(bucket, &bucket.keys.store_marker()) {
+        // That node may also have begun to use the store.
+        return read_marker(bucket)?.ok_or(error);
+    }
+    let proposal = StoreMarker { store: runtime::random::store_id(), cluster, member: Some(member), bucket: top };
+    if has_conditional_create {
+        return create_marker(bucket, proposal, has_conditional_create);
+    }
+    let agreed = agreement::agree(bucket, proposal);
+    // All claimants write the same marker, so a late write changes nothing.
+    let identity = match read_marker(bucket)? {
+        Some(found) => found,
+        None => create_marker(bucket, agreed?, has_conditional_create)?,
+    };
+    if let Err(error) = agreement::remove_votes(bucket) {
+        tracing::debug!(%error, "cannot delete the temporary objects of a bucket claim");
+    }
+    Ok(identity)
+}
+
+/// Writes the STORE marker, with a condition if the server accepts one, and reads it back.
+fn create_marker(bucket: &Bucket, identity: StoreMarker, has_conditional_create: bool) -> io::Result<StoreMarker> {
+    let key = bucket.keys.store_marker();
     let text = || PutPayload::from(encode_identity(identity).into_bytes());
     let objects = bucket.writer().objects;
     match bucket.wait(objects.put_opts(&key, text(), PutMode::Create.into())) {
@@ -236,11 +252,7 @@ pub(super) fn claim(
         Err(_) if read_marker(bucket)?.is_some() => {}
         // An unconditional write could overwrite a concurrent claim that relies on the condition.
         Err(error) if has_conditional_create => return Err(to_io_error(error)),
-        // The server lacks conditional writes. The read below decides a race.
         Err(_) => drop(bucket.wait(objects.put(&key, text())).map_err(to_io_error)?),
-    }
-    if !has_conditional_create {
-        std::thread::sleep(CLAIM_SETTLE_TIME);
     }
     read_marker(bucket)?.ok_or_else(|| io::Error::other("cannot read back the STORE object after writing it"))
 }

@@ -1,5 +1,7 @@
 //! Tests the requests of each driver against a mock server on loopback.
 
+mod claims;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -39,7 +41,8 @@ impl Mock {
                 seen.lock().unwrap().push(request);
                 let head =
                     format!("HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\ncontent-length: {}", body.len());
-                write!(stream, "{head}\r\n\r\n{body}").unwrap();
+                // The client may have given up a slow request.
+                write!(stream, "{head}\r\n\r\n{body}").ok();
             }
         });
         Mock { address, requests, directory: tempfile::tempdir().unwrap() }
