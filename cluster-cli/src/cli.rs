@@ -41,7 +41,7 @@ const REPEATABLE_KEYS: [&str; 3] = ["addresses", "map_group", "require_claim"];
 
 const NOTES: &str = "\
 IMAGE is REPOSITORY:TAG or REPOSITORY@DIGEST. You can paste it with HOST/ or oci://HOST/ in front.
-A digest can be shortened, as in sha256:5d41402a, if no other starts like that.
+A digest such as sha256:5d41402a can be shortened, and needs no repository, if that is unambiguous.
 The prefix / means all repositories.
 Run `cluster-cli help COMMAND` for details, or `cluster-cli dev` to try a local cluster.
 

@@ -33,7 +33,7 @@ test("a base is blocked with the images that were built on it, and unblocked", a
   await follow(page, "Built on it");
   await checkPage("payments/api", "prod-eu");
   await follow(page, "Block");
-  await enter(page, { Reason: REASON, "Also block the images that were built on it": true });
+  await enter(page, { Reason: REASON });
   await press(page, "Preview");
   await checkPage("payments/api", "prod-eu");
   await confirm(page, "Block");

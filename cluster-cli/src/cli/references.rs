@@ -2,13 +2,14 @@
 //!
 //! An argument takes part through its value name, such as `IMAGE`, `REPOSITORY` or `PREFIX`. No command drops an
 //! unknown host, because it could then show or change the wrong image. Only a query drops a tag. A short digest becomes
-//! the complete one.
+//! the complete one. A digest by itself also gets its repository, unless the value name is `IMAGE|DIGEST`.
 
 use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command, FromArgMatches as _};
-use domain::ShortDigest;
 use domain::image_name::{self, HOST_HINT, Pasted};
+use domain::{Digest, ShortDigest};
+use itertools::Itertools as _;
 use proto::admin::{ExpandDigestRequest, ListRepositoriesRequest, ListTrashRequest, ShowDnsRequest};
 
 use crate::commands::listing::QUERY;
@@ -90,18 +91,40 @@ async fn local_name(text: &str, kind: &str, verb: &str, matches: &ArgMatches) ->
             resolved => resolved?,
         };
     }
-    // The target of an audit record is matched by its start, and may be long gone.
-    let name = if is_query && kind == "TARGET" { name.to_owned() } else { complete_digest(name, matches).await? };
+    if is_query && kind == "TARGET" {
+        // The target of an audit record is matched by its start, and may be long gone.
+        return Ok(name.trim_end_matches('…').to_owned());
+    }
+    let name = complete_digest(name, kind, matches).await?;
     let drops_tag = is_query && matches!(kind, "REPOSITORY" | "PREFIX") && image_name::parse(&name).is_ok();
     Ok(if drops_tag { image_name::split(&name).0.to_owned() } else { name })
 }
 
-async fn complete_digest(name: &str, matches: &ArgMatches) -> Result<String, Failure> {
-    let Some((before, short, after)) = ShortDigest::split(name) else { return Ok(name.to_owned()) };
+async fn complete_digest(name: &str, kind: &str, matches: &ArgMatches) -> Result<String, Failure> {
+    let needs_repository = kind != "IMAGE|DIGEST";
+    let (before, digest, after) = match ShortDigest::split(name) {
+        Some((before, short, after)) => (before, short.to_string(), after),
+        None if needs_repository && Digest::parse(name).is_ok() => ("", name.to_owned(), ""),
+        None => return Ok(name.to_owned()),
+    };
     let Ok(endpoints) = Endpoints::from_arg_matches(matches) else { return Ok(name.to_owned()) };
-    let request = ExpandDigestRequest { repository: image_name::split(before).0.to_owned(), digest: short.to_string() };
-    let digest = endpoints.quiet().call(QUERY, &request, Client::expand_digest).await?.digest;
-    Ok(format!("{before}{digest}{after}"))
+    let request = ExpandDigestRequest { repository: image_name::split(before).0.to_owned(), digest };
+    let found = endpoints.quiet().call(QUERY, &request, Client::expand_digest).await?;
+    if before.is_empty() && needs_repository {
+        return Ok(with_only_repository(&found.repositories, &found.digest)? + after);
+    }
+    Ok(format!("{before}{}{after}", found.digest))
+}
+
+fn with_only_repository(repositories: &[String], digest: &str) -> Result<String, Failure> {
+    match repositories {
+        [repository] => Ok(format!("{repository}@{digest}")),
+        [] => Err(Failure::new(Exit::Failed, format!("no repository has {digest}"), "see `cluster-cli block list`")),
+        _ => {
+            let names = repositories.iter().map(|repository| format!("`{repository}@{digest:.19}`")).join(" or ");
+            Err(Failure::usage(format!("several repositories have {digest}"), format!("name one, as in {names}")))
+        }
+    }
 }
 
 /// Refuses a prefix that starts with this registry's address. A setting can exist for a prefix that has no content, so

@@ -46,6 +46,7 @@ The digest of a layer blocks every image that has it. Nothing is deleted.")]
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Target {
     /// REPOSITORY:TAG, REPOSITORY@DIGEST, or the digest of a manifest or a layer
+    #[arg(value_name = "IMAGE|DIGEST")]
     image: String,
     /// Show what would change, and change nothing
     #[arg(long)]

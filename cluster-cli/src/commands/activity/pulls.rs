@@ -22,7 +22,7 @@ A tag stands for every image that it named in the period. The pulls of an image 
 its copies in other repositories. The command fails after the list if a region's pulls may be missing.")]
 pub(crate) struct Pulls {
     /// A prefix, REPOSITORY:TAG, REPOSITORY@DIGEST or a digest. Default: all repositories whose pulls you may see
-    #[arg(value_name = "IMAGE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(value_name = "IMAGE|DIGEST", value_parser = NonEmptyStringValueParser::new())]
     image: Option<String>,
     /// How far to look back. Default: for as long as pulls are kept
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -95,7 +95,8 @@ fn row(pull: &PullRecord) -> Vec<Cell> {
         if pull.proxy { format!("{address} (proxy)").into() } else { Cell::or_dash(address) },
         Cell::from(region),
         if tag.is_empty() { repository.clone() } else { format!("{repository}:{tag}") }.into(),
-        digest.get(..SHORT_DIGEST_BYTES).unwrap_or(digest).into(),
+        // No command could complete the short digest of an image that is gone.
+        digest.get(..SHORT_DIGEST_BYTES).filter(|_| pull.stored).unwrap_or(digest).into(),
         Cell::from(request),
     ]
 }

@@ -9,8 +9,8 @@ use proto::admin::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPacka
 
 use super::report::severity_cell;
 use crate::commands::listing::{self, ListOptions};
+use crate::output::Cell;
 use crate::output::units::{self, DASH};
-use crate::output::{Cell, table};
 use crate::value_parsers::{duration_ms, region_name};
 use crate::{Client, Exit, Failure};
 
@@ -85,12 +85,16 @@ fn render(response: &FindImagesResponse, colour: bool) -> String {
     let heading = ["IMAGE", "TAGS", "PACKAGE", "VERSION", "FIXED IN", "SEVERITY", "LAST USED (UTC)", "DEPLOYED AT"];
     let more = FoundPackage { package: "(and more)".to_owned(), ..FoundPackage::default() };
     let rows = response.items.iter().flat_map(|image| {
-        image.packages.iter().chain(image.has_more_packages.then_some(&more)).map(move |package| row(image, package))
+        let packages = image.packages.iter().chain(image.has_more_packages.then_some(&more));
+        packages.map(move |package| (row(image, package), listing::block_note(&image.blocked, false)))
     });
     let found = match response.total {
         0 if response.partial => String::new(),
         0 => "No searched image matches.\n".to_owned(),
-        total => format!("{}\nFound {}.\n", table::render(&heading, rows, colour), units::count(total, "image")),
+        total => {
+            let table = listing::table_with_notes("No further image matches.", &heading, rows, colour);
+            format!("{table}\nFound {}.\n", units::count(total, "image"))
+        }
     };
     format!("{found}{}\n", response.summary)
 }

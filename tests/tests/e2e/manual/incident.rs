@@ -93,6 +93,7 @@ async fn incident_page_finds_traces_stops_repairs_and_proves() {
     let proof = follow(&cli, "Prove").await.remove(0);
     assert!(proof.lines().skip(1).all(|line| line.ends_with("  blocked")), "{proof}");
     assert!(row(&proof, &poisoned).contains("formerly prod-eu"), "{proof}");
+    assert_digest_stays_usable(&cli, &clean).await;
     cluster.finish().await;
 }
 
@@ -104,10 +105,23 @@ async fn assert_marked(cli: &Operator, image: &Image) {
         let table = cli.run(command).await;
         assert!(row(&table, image).ends_with("  blocked"), "{table}");
     }
-    for command in [format!("image show payments/api@{short}"), format!("image status payments/api@{short}…")] {
-        let page = cli.run(&command).await;
+    for name in [format!("payments/api@{short}"), format!("{short}…"), image.manifest.digest.clone()] {
+        let page = cli.run(&format!("image status {name}")).await;
         assert_eq!(page.lines().nth(2), Some("  Blocked: incident-42"), "{page}");
     }
+    assert_eq!(cli.run(&format!("image show {short}")).await.lines().nth(2), Some("  Blocked: incident-42"));
     assert!(cli.run(&format!("pulls {short}")).await.contains("virginia"));
     assert!(cli.try_run("image show payments/api@sha256:00000000").await.unwrap_err().contains("no digest"));
+}
+
+/// A digest by itself selects no repository among several, and `pulls` prints all of it once the image is gone.
+async fn assert_digest_stays_usable(cli: &Operator, image: &Image) {
+    let digest = &image.manifest.digest;
+    let short = &digest[..19];
+    cli.run(&format!("tags copy {short} staging/api:v1")).await;
+    let refusal = cli.try_run(&format!("image delete {short} --yes")).await.unwrap_err();
+    assert!(["payments", "staging"].iter().all(|team| refusal.contains(&format!("{team}/api@{short}"))), "{refusal}");
+    assert!(!cli.run("pulls payments").await.contains(digest));
+    cli.run(&format!("image delete payments/api@{short} --force --yes")).await;
+    assert!(cli.run("pulls payments").await.contains(digest));
 }

@@ -41,6 +41,13 @@ impl ShortDigest {
     }
 }
 
+impl From<Digest> for ShortDigest {
+    /// Matches only that digest.
+    fn from(digest: Digest) -> ShortDigest {
+        ShortDigest { algorithm: digest.algorithm(), hex: digest.hex() }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -71,7 +71,11 @@ fn row(request: &PageRequest, pull: &PullRecord) -> Html {
     html! {
         tr id={ "pull-" (pull.id) } {
             td.full-width {
-                a.strong href=(ui::image_url(&pull.repository, &pull.digest)) { (ui::text(&name)) }
+                @if pull.stored {
+                    a.strong href=(ui::image_url(&pull.repository, &pull.digest)) { (ui::text(&name)) }
+                } @else {
+                    span.strong { (ui::text(&name)) } " " (ui::chip("no longer stored"))
+                }
                 span.sub { (ui::digest(&pull.digest)) @if pull.request == "check" { " · only checked the digest" } }
             }
             td {

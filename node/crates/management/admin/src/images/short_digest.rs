@@ -1,7 +1,7 @@
 //! Finds the complete digest that a short one stands for. The CLI, the API and the console all ask here, before they
 //! run an operation, so operations take only complete digests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use domain::{Digest, Reference, RepositoryName, ShortDigest};
@@ -11,20 +11,30 @@ use crate::runner::Access;
 use crate::types::{ExpandDigestRequest, ExpandDigestResponse};
 use crate::{Context, Error, Operation};
 
-/// The candidates that an error names.
+/// The digests or repositories that an answer names.
 const NAMED_MAX: usize = 5;
+
+/// Each digest with the repositories that have it. One that is only blocked has none.
+type Matches = BTreeMap<Digest, Vec<RepositoryName>>;
 
 #[boxed]
 pub async fn serve(context: &Context, request: ExpandDigestRequest) -> Result<ExpandDigestResponse, Error> {
     let invalid = || Error::invalid("this is not a short digest", "pass one such as sha256:5d41402abc4b");
-    let short = ShortDigest::parse(&request.digest).ok_or_else(invalid)?;
-    Ok(ExpandDigestResponse { digest: expand(context, &request.repository, short).await?.to_string() })
+    let complete = Digest::parse(&request.digest).ok().map(ShortDigest::from);
+    let short = complete.or_else(|| ShortDigest::parse(&request.digest)).ok_or_else(invalid)?;
+    let (digest, repositories) = expand(context, &request.repository, short).await?;
+    let repositories = repositories.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    Ok(ExpandDigestResponse { digest: digest.to_string(), repositories })
 }
 
 /// Searches the manifests, layers and trash of `repository`, or of all visible repositories if it is empty, and the
-/// blocks.
+/// blocks. Returns the digest, and the repositories that have it.
 #[boxed]
-pub async fn expand(context: &Context, repository: &str, short: ShortDigest) -> Result<Digest, Error> {
+pub async fn expand(
+    context: &Context,
+    repository: &str,
+    short: ShortDigest,
+) -> Result<(Digest, Vec<RepositoryName>), Error> {
     if repository.is_empty() && !context.viewer().is_operator() {
         // This reads every visible repository.
         Access::AccountOrOpen.check(context)?;
@@ -36,38 +46,40 @@ pub async fn expand(context: &Context, repository: &str, short: ShortDigest) -> 
     context.refreshed()?.blocking(read).await
 }
 
-fn select(short: &ShortDigest, repository: &str, matches: &BTreeSet<Digest>) -> Result<Digest, Error> {
+fn select(short: &ShortDigest, repository: &str, matches: &Matches) -> Result<(Digest, Vec<RepositoryName>), Error> {
     let scope = if repository.is_empty() { String::new() } else { format!(" in `{repository}`") };
     match matches.iter().at_most_one() {
-        Ok(Some(digest)) => Ok(*digest),
+        Ok(Some((digest, repositories))) => Ok((*digest, repositories.clone())),
         Ok(None) => {
-            let hint = "check it, or use the complete digest, which `--json` prints";
+            let hint = "check it; an image that has been purged needs its complete digest, which `--json` prints";
             Err(Error::not_found(format!("no digest{scope} starts with `{short}`"), hint))
         }
         Err(_) => {
-            let hint = format!("use one of {}", matches.iter().take(NAMED_MAX).join(", "));
+            let hint = format!("use one of {}", matches.keys().take(NAMED_MAX).join(", "));
             Err(Error::precondition(format!("{} digests{scope} start with `{short}`", matches.len()), hint))
         }
     }
 }
 
-fn find_matches(context: &Context, repository: &str, short: &ShortDigest) -> Result<BTreeSet<Digest>, Error> {
+fn find_matches(context: &Context, repository: &str, short: &ShortDigest) -> Result<Matches, Error> {
     let view = context.view();
     let repositories = match repository {
         "" => visible_repositories(context)?,
         name => BTreeSet::from([context.visible_repository(name)?]),
     };
-    let mut matches = BTreeSet::new();
+    let mut matches = Matches::new();
     for name in &repositories {
         for digest in view.digests_starting_with(name, short)? {
             if is_known(context, name, digest)? {
-                matches.insert(digest);
+                matches.entry(digest).or_default().push(name.clone());
             }
         }
     }
     if context.may(Operation::ListBlocks) {
         let blocked = view.blocks()?.into_iter().map(|((digest, _), _)| digest);
-        matches.extend(blocked.filter(|digest| short.is_start_of(digest)));
+        for digest in blocked.filter(|digest| short.is_start_of(digest)) {
+            matches.entry(digest).or_default();
+        }
     }
     Ok(matches)
 }
@@ -107,9 +119,10 @@ mod tests {
         let short = ShortDigest::parse("sha256:01010101").unwrap();
         let first = Digest::Sha256([1; 32]);
         let second = Digest::parse(&format!("{short}{}", "2".repeat(56))).unwrap();
-        assert_eq!(select(&short, "app", &[first].into()).unwrap(), first);
-        assert_eq!(select(&short, "app", &[].into()).unwrap_err().kind, ErrorKind::NotFound);
-        let ambiguous = select(&short, "app", &[first, second].into()).unwrap_err();
+        let among = |digests: &[Digest]| select(&short, "app", &digests.iter().map(|it| (*it, Vec::new())).collect());
+        assert_eq!(among(&[first]).unwrap().0, first);
+        assert_eq!(among(&[]).unwrap_err().kind, ErrorKind::NotFound);
+        let ambiguous = among(&[first, second]).unwrap_err();
         assert_eq!(ambiguous.kind, ErrorKind::FailedPrecondition);
         assert_eq!(ambiguous.hint(), format!("use one of {first}, {second}"));
     }

@@ -4,8 +4,8 @@ mod merge;
 mod selection;
 
 use boxed::boxed;
-use domain::Revision;
 use domain::units::parse_duration_ms;
+use domain::{Digest, RepositoryName, Revision};
 use futures_util::future::join_all;
 use state::access::covers;
 use state::rows::Node;
@@ -111,6 +111,9 @@ fn visible(context: &Context, entries: Vec<PullLogEntry>) -> Result<Vec<PullReco
         let shown = account_as_shown(context, &pull.repository, &pull.account).to_owned();
         if shown != pull.account {
             pull = PullRecord { account: shown, address: String::new(), proxy: false, ..pull };
+        }
+        if let (Ok(repository), Ok(digest)) = (RepositoryName::parse(&pull.repository), Digest::parse(&pull.digest)) {
+            pull.stored = context.view().manifest(&repository, &digest)?.is_some();
         }
         items.push(pull);
     }

@@ -16,6 +16,6 @@ pub const FIELDS: [&str; 5] = ["reference", "digest", "image", "scope", "reposit
 pub async fn complete(context: &Context, value: &str, repository: &str) -> Result<Option<String>, Error> {
     let Some((before, short, after)) = ShortDigest::split(value) else { return Ok(None) };
     let name = before.strip_suffix('@').unwrap_or(repository);
-    let digest = expand(context, image_name::split(local_name(context, name)?).0, short).await?;
+    let (digest, _) = expand(context, image_name::split(local_name(context, name)?).0, short).await?;
     Ok(Some(format!("{before}{digest}{after}")))
 }

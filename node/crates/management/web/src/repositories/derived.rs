@@ -31,7 +31,8 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let name = image_name(repository, &derived.digest);
     let actions = html! {
         @if request.can_operate() {
-            (ui::danger_button("Block", &ui::url("/console/admin/block/new", &[("image", &name)])))
+            @let form = ui::url("/console/admin/block/new", &[("image", name.as_str()), ("derived", "on")]);
+            (ui::danger_button("Block", &form))
         }
     };
     let label = if reference.contains(':') { ui::short_digest(reference) } else { reference };

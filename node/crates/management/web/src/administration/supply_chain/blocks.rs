@@ -132,7 +132,7 @@ async fn create_form(request: PageRequest) -> Result<Form, Error> {
     let form = Form::new(Nav::SupplyChain, "Block an image", "Block", BLOCKS).fields([
         Field::text("image", "Image").value(request.get("image")).required().help(help),
         Field::text("reason", "Reason").required().help("Every client that is refused sees it."),
-        Field::checkbox("derived", "Also block the images that were built on it", false),
+        Field::checkbox("derived", "Also block the images that were built on it", request.is_checked("derived")),
     ]);
     let form = form.intro("Stops every pull and push of it, in all repositories. Nothing is deleted.");
     // The fix may be pushed to the tag between the preview and the confirmation.
