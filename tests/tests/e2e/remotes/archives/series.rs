@@ -56,6 +56,10 @@ async fn older_export_moves_no_tag_back_unless_it_overwrites() {
     target.cli.run("import finish late --yes").await;
     target.assert_serves("team/app", "prod", &image(3)).await;
     target.assert_serves("team/app", "leak", &image(2)).await;
+    target.cli.run("import cancel newer --yes").await;
+    assert!(target.import_problems("forgetful", &older).await.contains("a later push"));
+    target.cli.run("import finish forgetful --yes").await;
+    target.assert_serves("team/app", "prod", &image(3)).await;
     target.import("back", &format!("{older} --overwrite --yes")).await;
     target.assert_serves("team/app", "prod", &image(1)).await;
 }

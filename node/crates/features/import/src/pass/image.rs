@@ -241,8 +241,8 @@ impl ImageCopy<'_> {
             Some(local) => local,
         };
         let difference = format!("the tag is {} here and {digest} at the source", local.digest);
-        if let Some(name) = self.pass.successor_of_tag(self.repository, tag, &local)? {
-            self.report_conflict(tag, &format!("{difference}; import `{name}` has loaded a newer export, so it stays"));
+        if let Some(reason) = self.pass.explain_newer_tag(self.repository, (tag, &local), self.modified_ms)? {
+            self.report_conflict(tag, &format!("{difference}; {reason}, so it stays"));
             return Ok(None);
         }
         let reason = match ownership {

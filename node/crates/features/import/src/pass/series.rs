@@ -3,7 +3,7 @@
 use domain::{Reference, RepositoryName, Tag};
 use state::access::covers;
 use state::command::Ingest;
-use state::rows::TagRow;
+use state::rows::{TagOrder, TagRow};
 
 use super::Pass;
 use super::listing::Repository;
@@ -26,6 +26,13 @@ fn has_loaded(job: &Job, source: &RepositoryName, target: &RepositoryName) -> bo
         && job.settings.export_prefix.as_ref().is_some_and(|prefix| covers(prefix, source.as_str()))
         && job.selects(source)
         && job.row.names.to_local(source.as_str()).as_ref() == Some(target)
+}
+
+/// The export of a cancelled job is not known, but its tag has the time of the push at the source.
+fn is_newer_than_export(job: &Job, row: &TagRow, exported_ms: Option<u64>) -> bool {
+    let is_overwritten = job.row.overwrites && row.revision < job.row.created;
+    let is_newer = row.order != TagOrder::Unknown && exported_ms.is_some_and(|ms| (1..row.at_ms).contains(&ms));
+    is_newer && !is_overwritten && !job.settings.options.restore
 }
 
 impl Pass {
@@ -64,21 +71,28 @@ impl Pass {
         })
     }
 
-    /// The job whose newer export decides an existing tag.
-    pub(super) fn successor_of_tag(
+    /// Why an existing tag is newer than this export's, which was pushed at `exported_ms`.
+    pub(super) fn explain_newer_tag(
         &self,
         repository: &Repository,
-        tag: &Tag,
-        row: &TagRow,
+        (tag, row): (&Tag, &TagRow),
+        exported_ms: Option<u64>,
     ) -> Result<Option<String>, Failure> {
+        let explain = |job: &Job| format!("import `{}` has loaded a newer export", job.row.name);
         let mut successors = self.successors_for(&repository.source, &repository.target).into_iter();
         if let Some(job) = successors.find(|job| job.settings.options.selects_tag(tag.as_str())) {
-            return Ok(Some(job.row.name.clone()));
+            return Ok(Some(explain(job)));
         }
         // The tag's last writer may have started during this pass.
         let Some((export, name)) = ExportId::of(&*self.source).zip(Ingest::job_of(&row.actor)) else { return Ok(None) };
-        let writer = self.view()?.import(name)?.map(Job::decode).transpose()?;
-        Ok(writer.filter(|writer| yields_to(&self.job, &export, writer)).map(|writer| writer.row.name))
+        Ok(match self.view()?.import(name)?.filter(|writer| writer.created < row.revision) {
+            Some(writer) => {
+                let writer = Job::decode(writer)?;
+                yields_to(&self.job, &export, &writer).then(|| explain(&writer))
+            }
+            None => is_newer_than_export(&self.job, row, exported_ms)
+                .then(|| format!("the former import `{name}` has brought a later push")),
+        })
     }
 }
 
