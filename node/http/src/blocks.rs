@@ -19,7 +19,7 @@ pub(super) async fn check_manifest(
     let Some(denial) = request.registry().manifests().check_block(name, manifest).await? else { return Ok(()) };
     let is_tag = matches!(reference, Reference::Tag(_));
     // A stale read never returns 404.
-    if is_tag && !manifest.as_of.stale && !is_pull(&request.headers) && may_begin_push(request, name)? {
+    if is_tag && !manifest.as_of.stale && announces_push(&request.headers) && may_begin_push(request, name)? {
         let revision = manifest.as_of.revision;
         return Err(GetError::Unknown { repository: name.clone(), reference: reference.clone(), revision }.into());
     }
@@ -46,12 +46,12 @@ fn may_begin_push(request: &RequestContext, name: &RepositoryName) -> Result<boo
         && (client.is_unrestricted() || request.registry().access()?.permissions(client.name(), name).actions.push))
 }
 
-/// True for the requests that are known to begin no push, and for which 404 would hide the block. Another Longshore
-/// would keep serving its copy. containerd accepts every type of manifest when it pulls, and only one when it pushes.
-fn is_pull(headers: &HeaderMap) -> bool {
+/// To any other client, 404 would hide the block. A client with a token has asked for the scope `push`. Without one,
+/// containerd and BuildKit accept a single type of manifest when they push, and all types when they pull.
+fn announces_push(headers: &HeaderMap) -> bool {
     let values = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
     let accepted = Vec::from_iter(values.flat_map(|value| value.split(',')).map(str::trim));
-    headers.contains_key(header_names::COPY)
-        || headers.get(header::USER_AGENT).is_some_and(|agent| agent == "longshore")
-        || accepted.len() > 2 && accepted.contains(&"*/*")
+    let has_token = headers.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
+    // A mirror must not take the tag for absent.
+    !headers.contains_key(header_names::COPY) && (has_token || matches!(accepted[..], [_, "*/*"]))
 }

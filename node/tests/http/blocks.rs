@@ -1,11 +1,12 @@
 //! A block holds on every route, lets the fix through, and can cover the images that were built on a base.
 
 use bytes::Bytes;
+use domain::site::{SiteBlock, UseReply, fingerprint};
 use http::Method;
 use proto::admin::{ListDerivedImagesRequest, ListDerivedImagesResponse, SetBlockRequest, SetBlockResponse};
 use serde_json::{Value, json};
 use tests::api::{Api, request};
-use tests::client::HttpRequest;
+use tests::client::{HttpRequest, Payload};
 use tests::content::{Content, sha256};
 use tests::image::{Blob, Image, MANIFEST, Manifest};
 use tests::source_registry::SourceRegistry;
@@ -146,7 +147,8 @@ async fn only_a_push_finds_no_image_under_a_blocked_tag() {
     for (client, path, header, expected) in [
         (pusher, tag, ("accept", PUSHING), 404),
         (pusher, tag, ("accept", PULLING), 403),
-        (pusher, tag, ("user-agent", "longshore"), 403),
+        (pusher, tag, ("accept", "*/*"), 403),
+        (pusher, tag, ("longshore-copy", "1"), 403),
         (pusher, &format!("team/app/manifests/{digest}"), ("accept", PUSHING), 403),
         (pusher, &base, ("accept", PUSHING), 200),
         (&reader, tag, ("accept", PUSHING), 403),
@@ -320,6 +322,24 @@ async fn derived_block_skips_empty_layers_and_spares_other_bases() {
         assert_eq!(names(&based_on(&fixture, "base", "3", "", 0).await), ["base:3"]);
     }
     assert_eq!(get_manifest(&fixture, "base", "3").await, 200);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn site_at_level_20_confirms_only_the_blocks_that_it_can_enforce() {
+    let fixture = Fixture::start().await;
+    push(&fixture, "team/app:v1", &image(1, &[1, 2])).await;
+    let exchange = async |blocks: &[SiteBlock]| {
+        let report = json!({ "images": [], "complete": true, "blocks": fingerprint(blocks) });
+        let request = HttpRequest::new(Method::POST, "/v2/_events?site=old");
+        let reply = fixture.operator.expect(200, request.payload(Payload::Literal(report.to_string().into()))).await;
+        serde_json::from_value::<UseReply>(reply).unwrap().blocks
+    };
+    block(&fixture, "team/app:v1").await;
+    let copied = exchange(&[]).await.unwrap();
+    assert_eq!(exchange(&copied).await, None);
+    try_block(&fixture, "team/app:v1", true).await.unwrap();
+    assert_eq!(exchange(&copied).await.unwrap()[0].layers, [layer(2).digest()]);
     fixture.stop().await;
 }
 

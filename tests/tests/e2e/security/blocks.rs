@@ -5,7 +5,7 @@ use serde_json::json;
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::Content;
-use tests::image::{INDEX, Image, MANIFEST, Manifest};
+use tests::image::{Image, Manifest};
 use tests::operator::Operator;
 use tests::registry::Registry;
 use tests::source_registry::SourceRegistry;
@@ -17,9 +17,7 @@ async fn assert_refused(registry: &Registry, repository: &str, reference: &str) 
     let request = |method| HttpRequest::new(method, format!("/v2/{repository}/manifests/{reference}"));
     let refused = registry.expect(request(Method::GET), StatusCode::FORBIDDEN).await.expect(reference);
     assert!(refused.text().contains("incident-42"), "{}", refused.text());
-    // This is how containerd begins a pull.
-    let head = request(Method::HEAD).header("accept", format!("{MANIFEST}, {INDEX}, */*"));
-    registry.expect(head, StatusCode::FORBIDDEN).await.expect(reference);
+    registry.expect(request(Method::HEAD), StatusCode::FORBIDDEN).await.expect(reference);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

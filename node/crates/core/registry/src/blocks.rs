@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::Origin;
+use consensus::{Origin, ReadConsistency};
 use domain::{Digest, RepositoryName};
-use state::Command;
 use state::outcome::BlockDenial;
 use state::rows::ImageParts;
+use state::scope::ReadTarget;
+use state::{Command, View};
 
 use crate::fault::ReadFault;
 use crate::lookup_cache;
@@ -37,9 +38,18 @@ impl Blocks {
         repository: &RepositoryName,
         digest: Digest,
     ) -> Result<Option<BlockDenial>, ReadFault> {
-        let view = self.metadata.reads.local_view()?;
-        let name = repository.clone();
-        let block = blocking(move || view.block_of_blob(&name, &digest)).await??;
+        let find = |view: View| {
+            let name = repository.clone();
+            blocking(move || view.block_of_blob(&name, &digest))
+        };
+        let mut block = find(self.metadata.reads.local_view()?).await??;
+        // The client may have the manifest of a fixed image, which shares this blob, from a node that is ahead.
+        if block.as_ref().is_some_and(|block| block.layer.is_none())
+            && let Ok(view) =
+                self.metadata.view_of(ReadTarget::Manifests(repository), ReadConsistency::Pull, None).await
+        {
+            block = find(view).await??;
+        }
         Ok(block.map(|block| BlockDenial::new(repository, digest, block)))
     }
 

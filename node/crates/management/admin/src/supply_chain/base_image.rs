@@ -34,7 +34,8 @@ pub(super) fn resolve(view: &View, repository: &RepositoryName, reference: &Refe
     match reference {
         Reference::Digest(digest) => Ok(*digest),
         Reference::Tag(tag) => {
-            view.kept_tag(repository, tag)?.ok_or_else(|| Error::unknown_image(repository, reference, TAGS_HINT))
+            let hint = "check the tag, or name the image by its digest";
+            view.kept_tag(repository, tag)?.ok_or_else(|| Error::unknown_image(repository, reference, hint))
         }
     }
 }

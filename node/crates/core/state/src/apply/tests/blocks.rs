@@ -153,6 +153,26 @@ fn rules_keep_a_blocked_image_until_it_is_unblocked() {
 }
 
 #[test]
+fn retention_keeps_a_blocked_platform_from_level_21() {
+    for (level, is_kept) in [(IN_USE_LEVEL, false), (SAFE_DEFAULTS_LEVEL, true)] {
+        let mut fixture = Fixture::initialized_at(level);
+        fixture.open(1, 1, 1);
+        let retention = Retention { pushed_ms: Some(HOUR), untagged_ms: Some(HOUR), ..Retention::default() };
+        fixture.run_ok(Command::SetPolicy(SetPolicy { retention: Some(retention), ..policy(APP) }));
+        fixture.image(APP, 101, &[]);
+        fixture.image(APP, 102, &[]);
+        fixture.put_ok(index(103, &[101, 102], &["both"]));
+        fixture.run_ok(block(101));
+        for _ in 0..8 {
+            fixture.advance_time(HOUR);
+            fixture.expire(APP);
+        }
+        let is_stored = |number| fixture.view().manifest(&repo(APP), &digest(number)).unwrap().is_some();
+        assert_eq!([101, 102, 103].map(is_stored), [is_kept, false, false], "level {level}");
+    }
+}
+
+#[test]
 fn events_and_audit_records_name_the_image() {
     let mut fixture = Fixture::one_region();
     let images = vec![(repo(APP), Reference::Tag(tag("v7"))), (repo("other"), Reference::Digest(digest(101)))];

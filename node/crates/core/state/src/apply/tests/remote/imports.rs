@@ -4,11 +4,12 @@ use domain::event::Kind;
 use domain::{MemberId, NodeId, Reference};
 
 use super::push;
+use crate::apply::tests::blocks::{block, unblock};
 use crate::apply::tests::fixture::{Fixture, digest, policy, put, repo, tag};
 use crate::command::{
     Command, ExpireRequest, ImportReport, Ingest, PassSummary, RemoteChange, SetPolicy, TrashChange, WorkerChange,
 };
-use crate::outcome::RemoteRefusal;
+use crate::outcome::{Refusal, RemoteRefusal};
 use crate::rows::{ImportJob, ImportPhase, NameMap, Remote, Retention, TrashAction};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
@@ -68,6 +69,21 @@ fn edge_site_prunes_without_the_default_trash() {
         let usage = fixture.view().trash_usage(&repo("app")).unwrap();
         assert_eq!([usage.tags, usage.manifests], [u64::from(is_restorable); 2]);
     }
+}
+
+#[test]
+fn import_does_not_prune_a_blocked_image() {
+    let (mut fixture, worker) = imported(ImportPhase::Copying);
+    let prune = |fixture: &mut Fixture| {
+        let mut proposal = fixture.proposal(Command::DeleteManifest { repository: repo("app"), digest: digest(100) });
+        proposal.source.ingest = Some(worker.clone());
+        fixture.propose(&proposal).outcome
+    };
+    fixture.write_as(Some(&worker), delete_v1()).unwrap();
+    fixture.run_ok(block(100));
+    assert!(matches!(prune(&mut fixture), crate::Outcome::Refused(Refusal::Blocked(_))));
+    fixture.run_ok(unblock(100));
+    assert_eq!(prune(&mut fixture), crate::Outcome::Done);
 }
 
 #[test]
