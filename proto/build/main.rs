@@ -41,12 +41,13 @@ const OPENAPI_MESSAGES: [&str; 13] = [
     "RollbackTagResponse",
 ];
 /// Response messages that appear in the OpenAPI document, with their names there. Their schemas allow unknown fields.
-const OPENAPI_NAMES: [(&str, &str); 9] = [
+const OPENAPI_NAMES: [(&str, &str); 10] = [
     ("AvailabilityStatus", "Availability"),
     ("Namespace", "Namespace"),
     ("NamespaceSummary", "NamespaceSummary"),
     ("Link", "PeerLink"),
     ("Problem", "NodeProblem"),
+    ("Refusal", "Refusal"),
     ("Risk", "Risk"),
     ("Scrub", "ScrubProgress"),
     ("Unapplied", "Unapplied"),

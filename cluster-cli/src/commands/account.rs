@@ -1,21 +1,23 @@
-//! What a registry account does through JSON routes: `refusals`, its own password, and the status without a role.
+//! `refusals`, and what a registry account does through JSON routes: its own password, and the status without a role.
 
 use clap::Args;
 use domain::query::escape;
 use itertools::Itertools as _;
+use proto::admin::ListRefusalsRequest;
 use serde_json::{Value, json};
 
+use super::listing::{self, QUERY};
 use crate::client::registry::Registry;
 use crate::client::{dry_run, endpoint_failure};
 use crate::output::{Cell, errln, outln, table, units};
-use crate::{CommonArgs, Endpoints, Exit, Failure};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure};
 
 const LINE_COLUMNS_MAX: usize = 100;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Refusals {
-    /// List the refusals under this prefix. With `admin` on it, that includes those of all accounts
-    #[arg(value_name = "PREFIX", value_parser = super::listing::prefix)]
+    /// Only list the refusals under this prefix. With `admin` on it, or with a role, you see those of all clients
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     namespace: Option<String>,
     /// Maximum number of entries to show
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -34,21 +36,34 @@ fn text(value: &Value) -> &str {
 
 pub(crate) async fn refusals(Refusals { namespace, limit, common }: Refusals) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
-    let prefix = escape(namespace.as_deref().unwrap_or_default());
+    let prefix = namespace.unwrap_or_default();
+    let page = if endpoints.lacks_role().await? {
+        refusals_without_role(&endpoints, &escape(&prefix), limit).await?
+    } else {
+        let request = ListRefusalsRequest { prefix, after: String::new(), limit };
+        json!(endpoints.call(QUERY, &request, Client::list_refusals).await?)
+    };
+    let note = if page["next"].is_string() { "\nThe list stops at --limit.\n" } else { "" };
+    output.print(&page, |_| match items(&page["items"]) {
+        [] => "no refused pushes or pulls found\n".to_owned(),
+        refusals => refusals.iter().map(render_refusal).join("\n") + note,
+    })?;
+    listing::warn_if_stale(&endpoints).await;
+    Ok(())
+}
+
+/// `prefix` is escaped for a URL.
+async fn refusals_without_role(endpoints: &Endpoints, prefix: &str, limit: u32) -> Result<Value, Failure> {
     let scope = if prefix.is_empty() { String::new() } else { format!("/namespaces/{prefix}") };
-    let page = match endpoints.get(&format!("{scope}/refusals?limit={limit}")).await {
+    match endpoints.get(&format!("{scope}/refusals?limit={limit}")).await {
         // A missing permission has no exit code of its own.
         Err(failure) if failure.exit == Exit::Failed && !prefix.is_empty() => {
             let own = endpoints.get(&format!("/refusals?limit={limit}&prefix={prefix}")).await?;
             errln!("showing your own refusals and those of your teams' robots; an admin of the namespace sees all");
-            own
+            Ok(own)
         }
-        result => result?,
-    };
-    output.print(&page, |_| match items(&page["items"]) {
-        [] => "no refused pushes or pulls found\n".to_owned(),
-        pushes => pushes.iter().map(render_refusal).join("\n"),
-    })
+        result => result,
+    }
 }
 
 /// A reason can end with general advice, which the hint replaces.

@@ -27,7 +27,7 @@ const QUERIES: &[(&str, &str)] = &[
     ("nnnyyy", "ShowNamespace PreviewChange"),
     ("nnnyny", "CheckSetting"),
     ("nnnnyy", "ClusterStatus ListRoles ListRateLimits ListSsoIssuers ListSigners ListGateOverrides ListSites"),
-    ("nnnnyy", "ListBlocks ShowScanDatabase ScanStatus ShowUpstreams ShowImports ShowMirrors"),
+    ("nnnnyy", "ListBlocks ListRefusals ShowScanDatabase ScanStatus ShowUpstreams ShowImports ShowMirrors"),
     ("nnnnaa", "SurveyPolicy SurveyRetention Removals"),
     ("nnnnna", "PlanImport"),
     ("nhhhhh", "ListDeployments"),

@@ -93,8 +93,8 @@ operations! {
     View: Audit, Events, ShowWebhooks;
     Operate: ChangeWebhook;
     Own: KeepAudit, SetEvents;
-    // The pull log.
-    View: ListPulls, ReadPullLog;
+    // The pull log and refusals.
+    View: ListPulls, ReadPullLog, ListRefusals;
     // DNS and the TLS certificate.
     View: ShowDns, LookAround, ShowCert;
     Operate: SetDns;

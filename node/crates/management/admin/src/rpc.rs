@@ -131,6 +131,7 @@ queries! {
 
     Audit(AuditRequest) for RoleOrTeam => scoped::audit_page(&context, request).await;
     ListPulls(ListPullsRequest) for RoleOrTeam => resources::pulls::list(&current(context).await?, request).await;
+    ListRefusals(ListRefusalsRequest) for Role => resources::refusals::list(&current(context).await?, request).await;
     Events(EventsRequest) for Anyone => scoped::event_page(&context, request).await;
     ShowWebhooks(ShowWebhooksRequest) for RoleOrTeam => current(context).await?.blocking(events::show).await;
 

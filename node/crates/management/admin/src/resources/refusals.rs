@@ -14,7 +14,10 @@ use state::outcome::QuotaResource;
 use state::rows::{Policy, PushRefusalCause, RefusedPush};
 
 use crate::resources::paging::page_size;
+use crate::runner::non_empty;
 use crate::syntax::EVENT;
+pub use crate::types::Refusal;
+use crate::types::{ListRefusalsRequest, ListRefusalsResponse};
 use crate::{Context, Error, Operation, Page};
 
 /// Stands in for a name that would reveal another namespace.
@@ -43,33 +46,6 @@ pub struct ListNamespaceRefusals {
     #[schemars(pattern(EVENT.pattern))]
     pub after: Option<String>,
     pub limit: Option<u32>,
-}
-
-/// One or more attempts of a push or a pull that failed for the same reason.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-pub struct Refusal {
-    /// The value of `after` that lists the older ones.
-    pub id: String,
-    /// `push` or `pull`.
-    pub operation: String,
-    pub repository: String,
-    /// The tag or digest. Null if the request was for a layer.
-    pub reference: Option<String>,
-    /// The user or robot. Empty for an anonymous client.
-    pub account: String,
-    /// `user`, `robot` or `anonymous`.
-    pub account_type: String,
-    /// The region that received the latest attempt.
-    pub region: String,
-    /// The HTTP status.
-    pub status: u32,
-    /// The OCI error code, such as `DENIED`.
-    pub code: String,
-    /// The message that the client received, unless that concerns a namespace that the caller may not see.
-    pub reason: String,
-    /// Unix time of the latest attempt.
-    pub at_ms: u64,
-    pub attempts: u64,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -150,8 +126,26 @@ pub(super) fn describe_for_admin(context: &Context, namespace: &str, position: P
 
 #[boxed]
 pub async fn list_in_namespace(context: &Context, input: ListNamespaceRefusals) -> Result<Page<Refusal>, Error> {
+    context.authorize_namespace(&input.namespace, Operation::ListRefusals)?;
+    read_namespace(context, input).await
+}
+
+/// The refusals of all clients, for a caller with a role.
+#[boxed]
+pub async fn list(context: &Context, request: ListRefusalsRequest) -> Result<ListRefusalsResponse, Error> {
+    context.authorize(Operation::ListRefusals)?;
+    let input = ListNamespaceRefusals {
+        namespace: request.prefix,
+        after: non_empty(&request.after).map(str::to_owned),
+        limit: Some(request.limit).filter(|limit| *limit > 0),
+    };
+    let Page { items, next } = read_namespace(context, input).await?;
+    Ok(ListRefusalsResponse { items, next })
+}
+
+/// The empty namespace covers all repositories.
+async fn read_namespace(context: &Context, input: ListNamespaceRefusals) -> Result<Page<Refusal>, Error> {
     let ListNamespaceRefusals { namespace, after, limit } = input;
-    context.authorize_namespace(&namespace, Operation::Audit)?;
     let before = parse_cursor(after.as_deref())?;
     let scan = move |context: &Context| {
         let found = context.view().refusals_in(&namespace, before, page_size(limit) + 1)?;
