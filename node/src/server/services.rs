@@ -40,7 +40,7 @@ impl Server {
             self.requests.clone(),
         );
         let events = events::Handle::start(metadata.clone(), &self.tasks);
-        let pulls = pull_log_settings(&self.config(), metadata.identity().cluster, is_new_node);
+        let pulls = pull_log_settings(&self.config(), &metadata, is_new_node);
         let pulls = pull_log::PullLog::start(pulls, &self.tasks);
         let credential_helpers = self.config().upstream.credential_helpers.0.clone();
         let remote_settings = upstream::NodeSettings { credential_helpers, ..Default::default() };
@@ -144,8 +144,8 @@ impl Server {
         self.tasks.spawn(TaskKind::Worker, "sso", sso);
         let reseal = admin::registries::reseal::remote_secrets(services.clone(), self.tasks.token());
         self.tasks.spawn(TaskKind::Worker, "reseal", reseal);
-        let removals = admin::activity::pulls::watch_removals(services.clone(), self.tasks.token());
-        self.tasks.spawn(TaskKind::Worker, "removed pull logs", removals);
+        let coverage = admin::activity::pulls::track_coverage(services.clone(), self.tasks.token());
+        self.tasks.spawn(TaskKind::Worker, "pull log coverage", coverage);
         let backend = self.start_management(&services);
         // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
         self.registry_routes.set(match services.metadata.removal() {

@@ -101,13 +101,18 @@ pub(super) fn registry_config(node_config: &Config) -> registry::Config {
     }
 }
 
-pub(super) fn pull_log_settings(config: &Config, cluster: domain::ClusterId, is_new_node: bool) -> pull_log::Settings {
+pub(super) fn pull_log_settings(
+    config: &Config,
+    metadata: &consensus::Handle,
+    is_new_node: bool,
+) -> pull_log::Settings {
     pull_log::Settings {
         directory: config.storage.data.join("pulls"),
         keep_ms: config.pulls.keep.0.map(|period| period.as_ms()),
         bytes_max: config.pulls.bytes_max.0,
-        cluster: cluster.to_string(),
+        cluster: metadata.identity().cluster.to_string(),
         is_new_node,
+        previous_boot: metadata.writes.previous_boot().unwrap_or_default(),
     }
 }
 

@@ -324,6 +324,7 @@ fn start_pull_log(folder: &Path, metadata: &consensus::Handle, tasks: &Tasks) ->
         bytes_max: 1 << 20,
         cluster: metadata.identity().cluster.to_string(),
         is_new_node: true,
+        previous_boot: domain::Boot::default(),
     };
     pull_log::PullLog::start(settings, tasks)
 }

@@ -93,6 +93,7 @@ async fn tag_stands_for_its_earlier_images_their_platforms_and_their_copies() {
     api.call(200, "DELETE /repositories/base", Null).await;
     assert_eq!(digests("base").await.len(), 4, "the record outlives the repository");
     assert!(digests("base:3").await.contains(&index.to_owned()));
+    assert_eq!(digests(index).await, [arm64, amd64, index], "the trash still knows the platforms");
     fixture.stop().await;
 }
 
@@ -179,6 +180,11 @@ async fn refused_pulls_are_listed_with_their_reasons() {
         ["pull  payments/public", "pull dev payments/api"]
     );
     assert!(seen[0]["reason"].to_string().contains("incident 42"), "{seen}");
+    for (prefix, count) in [("", 2), ("payments/public", 1), ("search", 0)] {
+        let request = serde_json::from_value(json!({ "prefix": prefix })).unwrap();
+        let with_key = fixture.owner.client().list_refusals(request).await.unwrap();
+        assert_eq!(json!(with_key.items), json!(seen.as_array().unwrap()[..count]), "{prefix}");
+    }
     let own = dev.get("/refusals").await;
     assert_eq!(columns(&own["items"], &["repository"]), ["payments/api"]);
     assert!(own["items"][0]["hint"].to_string().contains("if this pull should work"), "{own}");

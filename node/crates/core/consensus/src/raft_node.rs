@@ -25,6 +25,7 @@ mod vote_lease;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use domain::Boot;
 use runtime::OpaqueArc;
 use state::command::StoreClaim;
 use tokio::sync::watch;
@@ -71,6 +72,8 @@ pub(crate) struct Components {
     pub(crate) placement_transfers: AtomicU64,
     pub(crate) fenced: FencedNodes,
     pub(crate) claims: watch::Sender<Option<StoreClaim>>,
+    /// See [`crate::Writes::previous_boot`].
+    pub(crate) previous_boot: Option<Boot>,
 }
 
 impl RaftNode {
@@ -83,6 +86,7 @@ impl RaftNode {
         let leader_check = LeaderCheck { context: context.clone(), quorum: quorum.clone(), metrics };
         let topology = Arc::new(TopologyCache::new(context.clone()));
         let access = Arc::new(AccessCache::new(context.state_file.clone(), context.peers.keys().cloned()));
+        let store = context.local_view().and_then(|view| view.store(context.identity.store));
         RaftNode(OpaqueArc::new(Components {
             transfer: LeadershipTransfer::new(context.clone(), disks.clone(), quorum.clone()),
             stop_check: StopCheck::new(context.clone(), disks.clone(), quorum.clone(), topology.clone()),
@@ -93,6 +97,7 @@ impl RaftNode {
             client_writes: ClientWrites::default(),
             placement_transfers: AtomicU64::new(0),
             claims: watch::Sender::new(None),
+            previous_boot: store.ok().flatten().map(|row| row.boot),
             context,
             disks,
             quorum,

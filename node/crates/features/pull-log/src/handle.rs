@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed::boxed;
+use domain::Boot;
 use parking_lot::Mutex;
 use runtime::{Tasks, clock};
 use tokio::sync::{Notify, Semaphore};
@@ -14,7 +15,7 @@ use crate::frame::Batch;
 use crate::search::{Found, Query, search};
 use crate::store::{self, Coverage, Removal, Settings, Store};
 
-/// The pause after a write. A crash of the process loses the pulls of this time.
+/// The pause after a write. A crash loses the pulls of this time.
 const WRITE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often an idle log applies its age limit, or tries a failed write again.
 const IDLE_MS_MAX: u64 = 10_000;
@@ -58,10 +59,17 @@ impl Shared {
             return store::delete(&self.settings.directory);
         }
         let Writer { store, unwritten } = &mut *self.writer.lock();
+        if store.take_if(|store| store.has_lost_files()).is_some() {
+            self.buffer.lock().coverage.lose_until(clock::wall_ms());
+        }
         let store = match store {
             Some(store) => store,
             None => store.insert(Store::open(self.settings.clone(), self.started_ms)?),
         };
+        self.write(store, unwritten).inspect_err(|_| store.withdraw_coverage())
+    }
+
+    fn write(&self, store: &mut Store, unwritten: &mut Batch) -> io::Result<()> {
         store.append(unwritten)?;
         {
             let mut buffer = self.buffer.lock();
@@ -163,6 +171,12 @@ impl PullLog {
         self.0.has_news.notify_one();
     }
 
+    /// Remembers that the run with this fencing token has recorded its pulls.
+    pub fn record_boot(&self, boot: Boot) {
+        self.0.buffer.lock().coverage.boot = boot.0;
+        self.0.has_news.notify_one();
+    }
+
     /// Includes every pull that has been recorded. It waits for other searches, so the caller needs a deadline.
     #[boxed]
     pub async fn search(&self, query: Query) -> io::Result<Found> {
@@ -175,13 +189,13 @@ impl PullLog {
         searching.await.map_err(io::Error::other)?
     }
 
-    /// Makes the log durable at shutdown.
+    /// Writes the last pulls at shutdown.
     #[boxed]
     pub async fn finish(&self) {
         let shared = Arc::clone(&self.0);
         let syncing = runtime::spawn_blocking(move || {
             shared.flush()?;
-            shared.writer.lock().store.as_ref().map_or(Ok(()), Store::sync)
+            shared.writer.lock().store.as_mut().map_or(Ok(()), Store::save_size)
         });
         if !matches!(tokio::time::timeout(SHUTDOWN_TIMEOUT, syncing).await, Ok(Ok(Ok(())))) {
             tracing::warn!(code = "pull_log_failed", "cannot write the pull log; the latest pulls may be missing");

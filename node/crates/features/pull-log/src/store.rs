@@ -2,6 +2,7 @@
 //!
 //! Frames are appended to `current`. When that is large or old enough, it is renamed to `OLDEST-NEWEST-NUMBER`, after
 //! the times of its pulls. Whole segments are deleted, oldest first, once `coverage.json` says that they are missing.
+//! That file also reveals files that have vanished, and runs of the node that did not record.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -9,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use domain::Boot;
 use serde::{Deserialize, Serialize};
 
 use crate::frame::{self, Batch, Period};
@@ -35,6 +37,8 @@ pub struct Settings {
     pub cluster: String,
     /// The node has just joined or created its cluster, so it has served no pulls before.
     pub is_new_node: bool,
+    /// The fencing token of the node's previous run, or 0. Every release takes a higher one at each start.
+    pub previous_boot: Boot,
 }
 
 impl Settings {
@@ -58,6 +62,10 @@ pub(crate) struct Coverage {
     cluster: String,
     /// The log has every pull from this time on.
     pub(crate) complete_since_ms: u64,
+    /// The fencing token of the last run that recorded its pulls, or 0.
+    pub(crate) boot: u64,
+    /// The files hold at least this much.
+    bytes_min: u64,
     /// By node id.
     pub(crate) removals: BTreeMap<u64, Removal>,
 }
@@ -69,6 +77,10 @@ impl Coverage {
 
     pub(crate) fn merge(&mut self, later: &Coverage) {
         self.complete_since_ms = self.complete_since_ms.max(later.complete_since_ms);
+        // After a restore, the token can be lower than before.
+        if later.boot != 0 {
+            self.boot = later.boot;
+        }
         for (node, removal) in &later.removals {
             self.removals.entry(*node).or_insert_with(|| removal.clone());
         }
@@ -106,8 +118,6 @@ pub(crate) struct Store {
     saved: Option<Coverage>,
     /// In the order in which they were written.
     segments: Vec<Segment>,
-    /// `None` until the first append after a rename.
-    current: Option<File>,
     current_bytes: u64,
     current_period: Option<Period>,
 }
@@ -130,10 +140,11 @@ impl Store {
             delete(directory)?;
         }
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let mut coverage = saved.clone().unwrap_or_else(|| Coverage {
+        let coverage = saved.clone().unwrap_or_else(|| Coverage {
             cluster: settings.cluster.clone(),
             complete_since_ms: if settings.is_new_node { 0 } else { started_ms },
-            removals: BTreeMap::new(),
+            boot: settings.previous_boot.0,
+            ..Coverage::default()
         });
         let mut segments = Vec::new();
         for entry in fs::read_dir(directory)? {
@@ -143,32 +154,53 @@ impl Store {
         segments.sort_by_key(|segment| segment.number);
         let current = ignore_not_found(fs::read(directory.join(CURRENT)))?;
         let (frames, intact_bytes) = frame::split(&current);
-        if intact_bytes < current.len() {
-            coverage.lose_until(started_ms.saturating_sub(1));
-        }
         let current_period = frames.iter().fold(None, |all, frame| Some(frame.period.including(all)));
         let current_bytes = intact_bytes as u64;
-        Ok(Store { settings, coverage, saved, segments, current: None, current_bytes, current_period })
+        let mut store = Store { settings, coverage, saved, segments, current_bytes, current_period };
+        let is_torn = intact_bytes < current.len();
+        let has_shrunk = store.used_bytes() < store.coverage.bytes_min;
+        let has_missed_run = store.coverage.boot < store.settings.previous_boot.0;
+        if is_torn || has_shrunk || has_missed_run {
+            store.coverage.lose_until(started_ms.saturating_sub(1));
+            store.coverage.boot = store.coverage.boot.max(store.settings.previous_boot.0);
+            store.save_size()?;
+            store.open_current()?;
+        }
+        Ok(store)
     }
 
     /// Also cuts off whatever follows the intact frames.
-    fn open_current(&mut self) -> io::Result<File> {
-        self.save_coverage()?;
+    fn open_current(&self) -> io::Result<File> {
         let path = self.settings.directory.join(CURRENT);
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        file.set_len(self.current_bytes)?;
+        if file.metadata()?.len() > self.current_bytes {
+            file.set_len(self.current_bytes)?;
+        }
         Ok(file)
     }
 
-    /// After an error, the batch can be appended again.
+    /// True if the files that are being written have been deleted or cut. The store must then be opened again.
+    pub(crate) fn has_lost_files(&self) -> bool {
+        let is_shorter = |name, bytes| {
+            let length = fs::metadata(self.settings.directory.join(name)).map(|metadata| metadata.len());
+            ignore_not_found(length).is_ok_and(|length| length < bytes)
+        };
+        is_shorter(CURRENT, self.current_bytes) || (self.saved.is_some() && is_shorter(COVERAGE, 1))
+    }
+
+    /// Makes the batch durable. After an error, it can be appended again.
     pub(crate) fn append(&mut self, batch: &Batch) -> io::Result<()> {
         let Some(period) = batch.period else { return Ok(()) };
         let frame = frame::encode(period, &batch.bytes);
         self.shrink_to(self.settings.bytes_max.saturating_sub(frame.len() as u64))?;
-        let file = self.current.take().map_or_else(|| self.open_current(), Ok)?;
+        let file = self.open_current()?;
         file.write_all_at(&frame, self.current_bytes)?;
-        self.current = Some(file);
+        file.sync_data()?;
         self.current_bytes += frame.len() as u64;
+        // A larger size for each frame would rewrite the coverage each time.
+        if self.current_period.is_none() {
+            self.coverage.bytes_min = self.used_bytes();
+        }
         self.current_period = Some(period.including(self.current_period));
         Ok(())
     }
@@ -192,7 +224,7 @@ impl Store {
     }
 
     fn seal(&mut self, period: Period) -> io::Result<()> {
-        self.current.take().map_or_else(|| self.open_current(), Ok)?.sync_data()?;
+        self.coverage.bytes_min = self.used_bytes();
         let earlier_bytes = self.used_bytes() - self.current_bytes;
         let number = self.segments.last().map_or(0, |segment| segment.number + 1);
         let path = self.settings.directory.join(format!("{}-{}-{number}", period.oldest_ms, period.newest_ms));
@@ -220,6 +252,7 @@ impl Store {
 
     fn delete_segment(&mut self, index: usize) -> io::Result<()> {
         self.coverage.lose_until(self.segments[index].period.newest_ms);
+        self.coverage.bytes_min = self.used_bytes() - self.segments[index].bytes;
         self.save_coverage()?;
         ignore_not_found(fs::remove_file(&self.segments[index].path))?;
         self.segments.remove(index);
@@ -234,8 +267,18 @@ impl Store {
         Ok(())
     }
 
-    pub(crate) fn sync(&self) -> io::Result<()> {
-        self.current.as_ref().map_or(Ok(()), File::sync_data)
+    /// Lets the next start notice even the loss of the last frame.
+    pub(crate) fn save_size(&mut self) -> io::Result<()> {
+        self.coverage.bytes_min = self.used_bytes();
+        self.save_coverage()
+    }
+
+    /// For as long as pulls are only in memory. If the process ends then, the next one does not trust the log. A full
+    /// disk still allows this.
+    pub(crate) fn withdraw_coverage(&mut self) {
+        if ignore_not_found(fs::remove_file(self.settings.directory.join(COVERAGE))).is_ok() {
+            self.saved = None;
+        }
     }
 
     pub(crate) fn snapshot(&self) -> io::Result<Snapshot> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use domain::{Digest, Revision};
+use domain::{Boot, Digest, Revision};
 use runtime::Tasks;
 
 use crate::frame::Batch;
@@ -14,8 +14,14 @@ use crate::{Found, Image, Position, Pull, PullLog, Query, Settings};
 const DAY_MS: u64 = 86_400_000;
 
 fn settings(root: &Path) -> Settings {
-    let directory = root.join("pulls");
-    Settings { directory, keep_ms: Some(30 * DAY_MS), bytes_max: 1 << 30, cluster: "a".to_owned(), is_new_node: true }
+    Settings {
+        directory: root.join("pulls"),
+        keep_ms: Some(30 * DAY_MS),
+        bytes_max: 1 << 30,
+        cluster: "a".to_owned(),
+        is_new_node: true,
+        previous_boot: Boot(0),
+    }
 }
 
 fn pull() -> Pull<&'static str> {
@@ -168,6 +174,68 @@ fn node_that_has_served_without_a_log_is_complete_only_from_its_start() {
 }
 
 #[test]
+fn file_that_was_deleted_while_the_node_was_stopped_is_reported() {
+    for name in ["1-172800000-0", "current", "coverage.json"] {
+        let root = tempfile::tempdir().unwrap();
+        drop(store_with(settings(root.path()), [1, 2 * DAY_MS, 2 * DAY_MS + 1]));
+        let settings = Settings { is_new_node: false, ..settings(root.path()) };
+        let complete_since_ms = |started_ms| {
+            let mut store = Store::open(settings.clone(), started_ms).unwrap();
+            store.maintain(2 * DAY_MS + 2).unwrap();
+            find(&store, &everything()).complete_since_ms
+        };
+        assert_eq!(complete_since_ms(3 * DAY_MS), 0);
+        fs::remove_file(settings.directory.join(name)).unwrap();
+        assert_eq!([4 * DAY_MS, 5 * DAY_MS].map(complete_since_ms), [4 * DAY_MS; 2], "{name}");
+    }
+}
+
+/// Without its task, a log touches the files only when it is asked to.
+fn start_without_task(settings: Settings) -> PullLog {
+    let tasks = Tasks::new();
+    tasks.cancel();
+    PullLog::start(settings, &tasks)
+}
+
+#[tokio::test]
+async fn run_that_did_not_record_is_reported() {
+    let root = tempfile::tempdir().unwrap();
+    // The run with the token 30 was one of a release without a log.
+    for (previous_boot, boot, is_complete) in [(0, 10, true), (10, 20, true), (30, 40, false)] {
+        let log = start_without_task(Settings { previous_boot: Boot(previous_boot), ..settings(root.path()) });
+        log.record_boot(Boot(boot));
+        assert_eq!(log.search(everything()).await.unwrap().complete_since_ms == 0, is_complete, "{boot}");
+    }
+}
+
+#[tokio::test]
+async fn log_that_is_deleted_while_the_node_runs_starts_again_and_says_so() {
+    let root = tempfile::tempdir().unwrap();
+    let log = start_without_task(settings(root.path()));
+    log.record(&pull());
+    assert_eq!(log.search(everything()).await.unwrap().complete_since_ms, 0);
+    fs::remove_dir_all(root.path().join("pulls")).unwrap();
+    log.record(&Pull { tag: "v2", ..pull() });
+    let found = log.search(everything()).await.unwrap();
+    assert_eq!(Vec::from_iter(found.pulls.iter().map(|(_, pull)| pull.tag.as_str())), ["v2"]);
+    assert_ne!(found.complete_since_ms, 0);
+}
+
+#[tokio::test]
+async fn pulls_that_could_not_be_written_before_a_restart_are_reported() {
+    let root = tempfile::tempdir().unwrap();
+    let log = start_without_task(settings(root.path()));
+    assert_eq!(log.search(everything()).await.unwrap().complete_since_ms, 0);
+    let obstacle = root.path().join("pulls/current");
+    fs::create_dir(&obstacle).unwrap();
+    log.record(&pull());
+    log.finish().await;
+    fs::remove_dir(obstacle).unwrap();
+    let log = start_without_task(Settings { is_new_node: false, ..settings(root.path()) });
+    assert_ne!(log.search(everything()).await.unwrap().complete_since_ms, 0);
+}
+
+#[test]
 fn log_of_another_cluster_is_not_shown() {
     let root = tempfile::tempdir().unwrap();
     drop(store_with(settings(root.path()), [1]));
@@ -178,20 +246,17 @@ fn log_of_another_cluster_is_not_shown() {
 #[tokio::test]
 async fn pulls_and_removals_survive_a_restart_until_the_log_is_turned_off() {
     let root = tempfile::tempdir().unwrap();
-    // Without its task, a log touches the files only when it is asked to.
-    let tasks = Tasks::new();
-    tasks.cancel();
-    let log = PullLog::start(settings(root.path()), &tasks);
+    let log = start_without_task(settings(root.path()));
     (0..100).for_each(|_| log.record(&pull()));
     log.record_removal(3, "tokyo".to_owned());
     log.finish().await;
 
-    let log = PullLog::start(Settings { is_new_node: false, ..settings(root.path()) }, &tasks);
+    let log = start_without_task(Settings { is_new_node: false, ..settings(root.path()) });
     log.record_removal(3, String::new());
     let found = log.search(everything()).await.unwrap();
     assert_eq!((found.pulls.len(), found.complete_since_ms, found.removals[&3].member.as_str()), (100, 0, "tokyo"));
 
-    let log = PullLog::start(Settings { keep_ms: None, ..settings(root.path()) }, &tasks);
+    let log = start_without_task(Settings { keep_ms: None, ..settings(root.path()) });
     log.record(&pull());
     log.finish().await;
     assert!(!root.path().join("pulls").exists());

@@ -1,7 +1,7 @@
 //! The handle for changing the replicated state.
 
 use boxed::boxed;
-use domain::{RepositoryName, Revision};
+use domain::{Boot, RepositoryName, Revision};
 use runtime::clock::Instant;
 use runtime::trace::{Span, SpanKind};
 use state::command::{Command, StoreClaim};
@@ -43,6 +43,11 @@ impl Writes {
     /// This node's claim on its blob store, or `None` until its `OpenStore` command is applied locally.
     pub fn claim(&self) -> Option<StoreClaim> {
         *self.proposer.raft_node.claims.borrow()
+    }
+
+    /// The fencing token of the last process that claimed this node's store before this one started.
+    pub fn previous_boot(&self) -> Option<Boot> {
+        self.proposer.raft_node.previous_boot
     }
 
     /// Waits until [`Writes::claim`] is available.

@@ -97,15 +97,21 @@ pub async fn read(services: &Services, request: ReadPullLogRequest) -> Result<Re
     })
 }
 
-/// The state says which nodes have been removed, but not when. Runs until shutdown.
+/// Tells the log what only the cluster knows. Runs until shutdown.
 #[boxed]
-pub async fn watch_removals(services: Arc<Services>, shutdown: CancellationToken) {
+pub async fn track_coverage(services: Arc<Services>, shutdown: CancellationToken) {
+    let boot = async { services.pulls.record_boot(services.metadata.writes.wait_for_claim().await.boot) };
+    shutdown.run_until_cancelled(futures_util::future::join(boot, watch_removals(&services))).await;
+}
+
+/// The state says which nodes have been removed, but not when.
+async fn watch_removals(services: &Services) {
     let mut changes = services.metadata.watch(WatchTopic::Cluster);
     loop {
-        if let Err(error) = record_removals(&services) {
+        if let Err(error) = record_removals(services) {
             tracing::debug!(%error, "cannot read the removed nodes; will retry");
         }
-        if !matches!(shutdown.run_until_cancelled(changes.changed()).await, Some(Ok(()))) {
+        if changes.changed().await.is_err() {
             return;
         }
     }

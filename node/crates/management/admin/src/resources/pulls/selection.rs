@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use domain::limits::TAG_HISTORY_MAX;
-use domain::{Digest, Reference, RepositoryName, Tag, image_name};
+use domain::{Digest, Reference, RepositoryName, Tag, image_name, manifest};
 use state::View;
 
 use crate::runner::Access;
@@ -37,7 +37,7 @@ pub(super) fn select(context: &Context, image: &str, since_ms: u64) -> Result<Se
     } else if !image.contains('/') && ["sha256:", "sha512:"].iter().any(|start| image.starts_with(start)) {
         let digest = Digest::parse(image).map_err(|error| Error::invalid(error, NAME_HINT))?;
         digests.insert(digest);
-        for repository in view.repositories(None, usize::MAX)? {
+        for repository in view.repositories(None, usize::MAX)?.into_iter().chain(view.repository_keeping(&digest)?) {
             if context.may_in_namespace(repository.as_str(), Operation::ListPulls) {
                 add_related(view, &repository, digest, &mut digests)?;
             }
@@ -74,7 +74,7 @@ pub(super) fn select(context: &Context, image: &str, since_ms: u64) -> Result<Se
 
 /// Every image that the tag has named since then, because the poisoned one may already have been replaced.
 fn targets_since(view: &View, name: &RepositoryName, tag: &Tag, since_ms: u64) -> Result<BTreeSet<Digest>, Error> {
-    let mut targets = BTreeSet::from_iter(view.tag(name, tag)?.map(|row| row.digest));
+    let mut targets = BTreeSet::from_iter(view.kept_tag(name, tag)?);
     for change in view.full_tag_history(name, tag, TAG_HISTORY_MAX)? {
         targets.extend(change.digest);
         if change.at_ms < since_ms {
@@ -87,8 +87,10 @@ fn targets_since(view: &View, name: &RepositoryName, tag: &Tag, since_ms: u64) -
 /// Adds a digest, the manifests that it lists, and those that list it. It adds no other platforms of those.
 fn add_related(view: &View, name: &RepositoryName, root: Digest, all: &mut BTreeSet<Digest>) -> Result<(), Error> {
     let children = |digest: &Digest| -> Result<Vec<Digest>, Error> {
-        let children = view.children(name, digest)?.into_iter();
-        Ok(children.filter(|child| child.manifest || child.missing).map(|child| child.digest).collect())
+        // The image may already be in the trash.
+        let Some((media_type, body)) = view.kept_manifest(name, digest)? else { return Ok(Vec::new()) };
+        let children = manifest::parse(&body, Some(&media_type)).map(|parsed| parsed.children).unwrap_or_default();
+        Ok(children.into_iter().filter(|child| child.may_be_manifest).map(|child| child.digest).collect())
     };
     all.extend(reachable(root, children)?);
     all.extend(reachable(root, |digest| Ok(view.parents(name, digest, DIGESTS_MAX + 1)?))?);
