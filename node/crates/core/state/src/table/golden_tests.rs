@@ -59,6 +59,8 @@ impl GoldenLines {
             Space::Tags,
             Space::TrashUndo,
             Space::Blocks,
+            Space::Reporters,
+            Space::ReporterLists,
         ];
         newer[0] += if with_version_2.iter().any(|space| *space as u8 == key[0]) { 2 } else { 1 };
         assert_eq!(R::decode(&newer), Err(DecodeError("unknown version byte")), "{name}");
@@ -577,6 +579,22 @@ fn expiry_rows(lines: &mut GoldenLines) {
     lines.row("team-expiry", &super::team::policy_key("a"), &TeamPolicy { expire, ..TeamPolicy::default() });
 }
 
+fn deployment_rows(lines: &mut GoldenLines) {
+    use super::deployments::{deployment_key, list_key};
+    use crate::rows::{Deployment, DeploymentEntry, Reporter};
+    let name = RepositoryName::parse("a").unwrap();
+    let tag = domain::Reference::Tag(Tag::parse("t").unwrap());
+    let reporter = Reporter { at_ms: 2, entries: 3, problem: String::new() };
+    lines.row("reporter", &named(Space::Reporters, "r"), &reporter);
+    let incomplete = Reporter { problem: "p".to_owned(), ..reporter };
+    lines.row("reporter-with-problem", &named(Space::Reporters, "r"), &incomplete);
+    let deployment = Deployment { until_ms: Some(5) };
+    lines.row("deployment", &deployment_key(&name, &tag, "r"), &deployment);
+    lines.row("list-entry", &list_key("r", &name, &tag), &DeploymentEntry { deployment, kinds: Vec::new() });
+    let kinds = vec!["k".to_owned()];
+    lines.row("list-entry-with-kinds", &list_key("r", &name, &tag), &DeploymentEntry { deployment, kinds });
+}
+
 fn block_rows(lines: &mut GoldenLines) {
     use super::blocks::{block_key, lifted_key};
     use super::digest_index::{CursorRow, index_key};
@@ -604,6 +622,7 @@ fn rows_match_golden_bytes() {
     login_rows(&mut lines);
     gate_rows(&mut lines);
     block_rows(&mut lines);
+    deployment_rows(&mut lines);
     pull_rows(&mut lines);
     cluster_rows(&mut lines);
     repository_rows(&mut lines);
