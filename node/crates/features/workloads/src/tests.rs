@@ -84,6 +84,7 @@ fn image_is_found_in_any_field() {
             json!({ "args": ["--image", "r.example/a", "--init-image=r.example/b"] }),
             "r.example/a:latest r.example/b:latest",
         ),
+        (json!({ "image": "${WEB:-r.example/a:1}" }), "r.example/a:1"),
         (json!({ "env": [{ "name": "WORKER_IMAGE", "value": "r.example/a" }] }), "r.example/a:latest"),
         (json!({ "command": [format!("skopeo copy 'docker://r.example/a@{DIGEST}' dir:x")] }), "r.example/a@D"),
         (json!({ "data": { "config.yaml": format!("runner: r.example/a:1\nbase: b@{DIGEST}\n") } }), "r.example/a:1 D"),
@@ -129,7 +130,8 @@ fn workload_that_waits_for_its_first_build_is_complete() {
         json!({ "apiVersion": "apps/v1", "kind": "Deployment", "spec": { "containers": [{ "image": " " }] } });
     let list = json!({ "kind": "List", "items": [waiting, { "image": "r.example/a:1" }] }).to_string();
     let documents = "kind: Deployment\nspec: {containers: [{image: ' '}]}\n---\nspec: {image: r.example/a:1}";
-    assert_eq!([names(&list), names(documents)], [["r.example/a:1"]; 2]);
+    let custom = "apiVersion: gateway.example/v1\nkind: Deployment\n---\nspec: {image: r.example/a:1}";
+    assert_eq!([names(&list), names(documents), names(custom)], [["r.example/a:1"]; 3]);
 }
 
 #[test]

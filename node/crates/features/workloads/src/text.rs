@@ -73,7 +73,8 @@ pub(crate) fn add_words(text: &str, label: &str, images: &mut Images) {
     }
     let is_separator = |char: char| !char.is_ascii_alphanumeric() && !"._-/:@".contains(char);
     let mut label = label;
-    for word in text.split(is_separator).filter(|word| !word.is_empty()) {
+    // `${VARIABLE:-NAME}` has a default.
+    for word in text.split(":-").flat_map(|part| part.split(is_separator)).filter(|word| !word.is_empty()) {
         let trimmed = strip_transport(word.trim_end_matches(['.', ':']));
         match Name::parse(trimmed).filter(|name| name.has_host) {
             Some(name) if name.tag.or(name.digest).is_some() => _ = images.insert(trimmed.to_owned()),

@@ -51,7 +51,9 @@ pub(crate) fn add_documents(text: &str, images: &mut Images) -> Result<(), Strin
 /// YAML that is cut off can still be valid, so an object must have what its kind requires. Its image may be blank.
 fn add_complete(object: &Value, images: &mut Images) -> Result<(), String> {
     let kind = object["kind"].as_str().unwrap_or_default();
-    let needs_image = WORKLOADS.contains(&kind) || kind.is_empty() && object.get("apiVersion").is_some();
+    // The group of a custom kind has a dot, and the kind may have any name.
+    let is_custom = object["apiVersion"].as_str().is_some_and(|version| version.contains('.'));
+    let needs_image = WORKLOADS.contains(&kind) && !is_custom || kind.is_empty() && object.get("apiVersion").is_some();
     if needs_image && !has_image_field(object) {
         let name = object["metadata"]["name"].as_str().unwrap_or("without a name");
         return Err(format!("the object {name:.200} has no image, so the input is truncated"));
