@@ -57,9 +57,7 @@ async fn list_deployed(shared: &HttpState, scope: &Scope, repository: Repository
     if !scope.covers(repository.as_str()) {
         return Err(ApiError::denied("this needs the permission `pull` on the repository"));
     }
-    let sites = shared.sites.clone();
-    let listed = runtime::spawn_blocking(move || sites.deployed(&repository)).await;
-    let reply = listed.map_err(|error| ApiError::internal(&error))?.map_err(ApiError::unavailable)?;
+    let reply = shared.sites.deployed(repository).await.map_err(ApiError::unavailable)?;
     let body = serde_json::to_vec(&reply).map_err(|error| ApiError::internal(&error))?;
     headers::finish(Response::builder().header(header::CONTENT_TYPE, "application/json"), Body::from(body))
 }

@@ -79,7 +79,9 @@ pub fn import_problem_count(import: &ImportStatus) -> u64 {
 }
 
 pub fn verification_summary(result: &ImportVerification) -> String {
-    let mut parts = vec![count(result.difference_count, "difference")];
+    let is_unknown = result.difference_count == 0 && result.unchecked_count > 0;
+    let mut parts =
+        vec![if is_unknown { "incomplete".to_owned() } else { count(result.difference_count, "difference") }];
     parts.extend((result.unchecked_count > 0).then(|| format!("{} not checked", thousands(result.unchecked_count))));
     parts.extend((result.waived_count > 0).then(|| format!("{} waived", thousands(result.waived_count))));
     let unavailable = result.unavailable_count;

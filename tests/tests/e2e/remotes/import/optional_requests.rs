@@ -54,6 +54,20 @@ async fn outdated_head_is_found_by_verify_and_repaired_by_sync_and_finish() {
 
 #[tokio::test]
 #[ignore = "runs by area"]
+async fn source_that_does_not_list_its_deployed_images_is_not_verified() {
+    let test = Migration::with_source(SourceRegistry::in_memory().await).await;
+    test.seed("app", "v1", 1).await;
+    test.source.inject(Match::tags(), Fault::Header("longshore-revision", "1".to_owned()));
+    test.import("").await;
+    assert!(test.cli.try_run("import verify old").await.unwrap_err().contains("could not check 1"));
+    assert!(test.cli.try_run("import finish old").await.unwrap_err().contains("--waive deployed-images"));
+    let printed = test.cli.run("import finish old --waive deployed-images").await;
+    assert!(printed.contains("incomplete, 1 not checked, 1 waived"), "{printed}");
+    test.cluster.finish().await;
+}
+
+#[tokio::test]
+#[ignore = "runs by area"]
 async fn failing_referrers_api_fails_no_image_and_is_never_verified() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let image = test.seed("app", "v1", 1).await;

@@ -1,7 +1,7 @@
 //! Records how far a site has reported its uses, and hands it the blocks.
 
 use boxed::boxed;
-use consensus::{Origin, ProposeError};
+use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
 use domain::RepositoryName;
 use domain::site::{
     DeployedManifest, DeployedReply, SiteBlock, SiteId, UseReply, UseReport, blocks_version, fingerprint,
@@ -19,6 +19,10 @@ const INTERVAL_MS_MIN: u64 = 500;
 pub enum ExchangeError {
     #[error(transparent)]
     Read(#[from] view::Error),
+    #[error(transparent)]
+    Stale(#[from] ReadError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
     #[error(transparent)]
     Write(#[from] ProposeError),
 }
@@ -40,16 +44,22 @@ impl Sites {
         Ok(reply)
     }
 
-    /// The deployed manifests of a repository, which a site or an import must keep. This is a scan.
-    pub fn deployed(&self, repository: &RepositoryName) -> Result<DeployedReply, view::Error> {
-        let view = self.reads.local_view()?;
-        let mut deployed = Vec::new();
-        for digest in view.deployed_manifests(repository)? {
-            let tagged = !view.tags_of(repository, &digest, 1)?.is_empty();
-            deployed.push(DeployedManifest { digest: digest.to_string(), tagged });
-        }
-        Ok(DeployedReply { deployed: Some(deployed) })
+    /// The deployed manifests of a repository, which a site or an import must keep.
+    #[boxed]
+    pub async fn deployed(&self, repository: RepositoryName) -> Result<DeployedReply, ExchangeError> {
+        // A site would prune the images that a stale list lacks.
+        let view = self.reads.view(ReadConsistency::Linearizable, None).await?;
+        Ok(runtime::spawn_blocking(move || list_deployed(&view, &repository)).await??)
     }
+}
+
+fn list_deployed(view: &View, repository: &RepositoryName) -> Result<DeployedReply, view::Error> {
+    let mut deployed = Vec::new();
+    for digest in view.deployed_manifests(repository)? {
+        let tagged = !view.tags_of(repository, &digest, 1)?.is_empty();
+        deployed.push(DeployedManifest { digest: digest.to_string(), tagged });
+    }
+    Ok(DeployedReply { deployed: Some(deployed) })
 }
 
 /// The reply, and the row to store, if any.

@@ -4,9 +4,15 @@ use std::collections::{BTreeSet, HashSet};
 
 use domain::{Digest, Reference, RepositoryName};
 
-use super::Pass;
+use super::{Mode, Pass};
 use crate::failure::Failure;
 use crate::source::SourceKind;
+use crate::tally::ProblemKind;
+
+/// One item stands for all repositories, so that `import finish --waive` can name it.
+const UNKNOWN_ITEM: &str = "deployed-images";
+const UNKNOWN_REASON: &str = "the source does not say which images are deployed, so those without a tag may be missing \
+     here; upgrade it, or report your clusters to this registry";
 
 impl Pass {
     /// The deployed images to copy besides the selected tags. `tags` are all tags of the source, sorted.
@@ -23,8 +29,16 @@ impl Pass {
         }
         // A site with a filter takes a part of the images on purpose.
         if options.tags.is_empty() || !options.follow {
-            let deployed = self.retry(&|| self.source.deployed(source)).await?.unwrap_or_default();
-            let unlisted = deployed.into_iter().filter(|(_, is_tagged)| !is_tagged || !options.tags.is_empty());
+            let deployed = self.retry(&|| self.source.deployed(source)).await?;
+            match (&deployed, self.mode) {
+                (Some(_), _) => {}
+                (None, Mode::Verify) => {
+                    self.tally.lock().report(ProblemKind::Unchecked, UNKNOWN_ITEM, "", UNKNOWN_REASON);
+                }
+                (None, _) => self.tally.lock().note(UNKNOWN_REASON),
+            }
+            let unlisted =
+                deployed.into_iter().flatten().filter(|(_, is_tagged)| !is_tagged || !options.tags.is_empty());
             found.extend(unlisted.map(|(digest, _)| Reference::Digest(digest)));
         }
         let name = target.clone();
