@@ -38,7 +38,7 @@ pub(crate) struct ScanFind {
     /// Only search the repositories under this prefix
     #[arg(long, value_parser = listing::prefix)]
     prefix: Option<String>,
-    /// Only show images that were used within this time, such as 7d
+    /// Only show images that are deployed, or were used within this time, such as 7d
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     used: Option<u64>,
     /// Only show images that were used in this region

@@ -195,6 +195,12 @@ impl Search {
         let used =
             self.query.usage.map(|filter| self.view.images_used_since(repository, filter.since_ms, filter.region));
         let mut used: Option<BTreeSet<Digest>> = used.transpose()?;
+        // A deployed image is in use, but in no particular region.
+        if let Some(used) = &mut used
+            && self.query.usage.is_some_and(|filter| filter.region.is_none())
+        {
+            used.extend(self.view.deployed_manifests(repository)?);
+        }
         if let Some(used) = used.take_if(|used| used.len() < hits.len()) {
             return self.select_used(repository, used, hits);
         }
