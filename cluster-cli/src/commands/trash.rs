@@ -110,6 +110,14 @@ async fn list(prefix: String, since: u64, CommonArgs { endpoints, output }: Comm
     output.print_each(&trash.items, |colour| render(&trash, colour))
 }
 
+fn describe_expiry(item: &TrashItem) -> String {
+    match (item.kind.as_str(), item.kept_while.as_str()) {
+        (_, "") => units::timestamp(item.expires_at_ms),
+        ("repository", reason) => format!("{}, except {reason} images", units::timestamp(item.expires_at_ms)),
+        (_, reason) => format!("not while {reason}"),
+    }
+}
+
 fn render(trash: &ListTrashResponse, colour: bool) -> String {
     let running: String = trash.running.iter().flat_map(|operation| [operation.summary.as_str(), "\n"]).collect();
     if trash.items.is_empty() {
@@ -130,7 +138,7 @@ fn render(trash: &ListTrashResponse, colour: bool) -> String {
             domain::actor::label(&item.deleted_by, &item.deleted_by_type).into(),
             // Omit thousands separators, so that the revision can be pasted into `--since`.
             Cell::number(item.deleted_revision.to_string()),
-            units::timestamp(item.expires_at_ms).into(),
+            describe_expiry(item).into(),
             item.digest.clone().unwrap_or(units::DASH.to_owned()).into(),
         ]
     };

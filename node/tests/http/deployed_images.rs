@@ -82,6 +82,10 @@ async fn names_identify_images_whatever_their_host() {
     fixture.operator.0.expect(delete, StatusCode::ACCEPTED).await.unwrap();
     let response = send(&fixture.operator, request(&renamed.blobs[0].digest())).await.unwrap();
     assert_eq!(sorted(response.trashed), format!("vendor/renamed@{}", renamed.manifest.digest));
+    for prefix in ["vendor", "vendor/renamed"] {
+        let trash = fixture.operator.get(&format!("/trash?prefix={prefix}")).await;
+        assert_eq!(trash["items"][0]["kept_while"], "deployed", "{trash}");
+    }
     fixture.stop().await;
 }
 

@@ -64,6 +64,7 @@ pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
 pub use crate::apply::gates::query::{GateExemption, GatePurpose, GateQuery, GateResult, MissingFacts, Verdict};
 pub use crate::apply::namespace_removal::belongings::Belonging;
+pub use crate::apply::trash::KeepReason;
 use crate::command::Proposal;
 use crate::condition::{Resource, Version};
 use crate::outcome::Outcome;

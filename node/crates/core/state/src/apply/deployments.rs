@@ -197,11 +197,14 @@ impl<'a, S: ReadState> Deployments<'a, S> {
 
     /// Refuses to purge a tag or a manifest that is protected, and only in the trash.
     pub(super) fn check_trashed(&self, reference: &Reference) -> Result<(), ApplyError> {
-        let is_trashed = match reference {
+        if self.has_safe_defaults && self.is_trashed(reference)? { self.check(reference) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_trashed(&self, reference: &Reference) -> Result<bool, Error> {
+        Ok(match reference {
             Reference::Tag(tag) => self.state.tag(self.repository, tag)?.is_none() && self.target(reference)?.is_some(),
             Reference::Digest(digest) => self.graph().is_trashed(digest)?,
-        };
-        if self.has_safe_defaults && is_trashed { self.check(reference) } else { Ok(()) }
+        })
     }
 
     /// Visits each tag and digest in any list once, including those whose grace period has ended.

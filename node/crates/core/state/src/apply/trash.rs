@@ -42,6 +42,26 @@ const TAGS_MAX: usize = 100;
 
 type ReportResult = Result<TrashReport, ApplyError>;
 
+/// Why an image does not expire in the trash (format level 21 and later).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
+pub enum KeepReason {
+    Blocked,
+    Deployed,
+}
+
+pub(crate) fn keep_reason(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<KeepReason>, Error> {
+    if is_evidence(state, repository, digest)? {
+        return Ok(Some(KeepReason::Blocked));
+    }
+    let is_deployed = !Deployments::of(state, repository)?.of_manifest(digest)?.is_empty();
+    Ok(is_deployed.then_some(KeepReason::Deployed))
+}
+
 /// The oldest expired items with this period. Ends at a repository with a job, which may be restoring them.
 pub(crate) fn expired_items(
     state: &impl ReadState,
@@ -274,8 +294,7 @@ impl ApplyContext<'_> {
                 break;
             }
             if self.meta.format_level >= SAFE_DEFAULTS_LEVEL
-                && (is_evidence(&*self.state, &repository, &item.digest)?
-                    || !Deployments::of(&*self.state, &repository)?.of_manifest(&item.digest)?.is_empty())
+                && keep_reason(&*self.state, &repository, &item.digest)?.is_some()
             {
                 self.postpone_expiry(&repository, &item)?;
                 continue;

@@ -7,10 +7,11 @@ use kv::database::Snapshot;
 
 use super::{Error, View};
 use crate::apply::attached_tags::companion_subject;
+use crate::apply::deployments::Deployments;
 use crate::apply::trash::graph::Graph;
 use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::selection::is_separate_attachment;
-use crate::apply::trash::{expired_items, jobs};
+use crate::apply::trash::{KeepReason, expired_items, jobs, keep_reason};
 use crate::level::{DEFAULT_TRASH_MS, Rules, SAFE_DEFAULTS_LEVEL, rules};
 use crate::outcome::Refusal;
 use crate::rows::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};
@@ -51,6 +52,27 @@ pub struct TrashScanStep {
 impl View {
     fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Snapshot> {
         Graph { state: &self.rows, repository }
+    }
+
+    /// Why a trashed image or its tags do not expire. Without a digest, whether the trash has any deployed image.
+    pub fn keep_reason(
+        &self,
+        repository: &RepositoryName,
+        digest: Option<&Digest>,
+    ) -> Result<Option<KeepReason>, Error> {
+        if self.meta()?.is_none_or(|meta| meta.format_level < SAFE_DEFAULTS_LEVEL) {
+            return Ok(None);
+        }
+        if let Some(digest) = digest {
+            return Ok(keep_reason(&self.rows, repository, digest)?);
+        }
+        let deployments = Deployments::of(&self.rows, repository)?;
+        for reference in deployments.references()? {
+            if deployments.is_trashed(&reference)? {
+                return Ok(Some(KeepReason::Deployed));
+            }
+        }
+        Ok(None)
     }
 
     fn trash_rules(&self) -> Result<&'static Rules, Error> {

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::deletions::ChangeResult;
+use crate::images::deployments;
 use crate::images::trash::{self, ListTrashRequest, ListTrashResponse, Scope, TrashItem, TrashOperation};
 use crate::{Context, Error};
 
@@ -35,7 +36,15 @@ pub struct OperationInput {
 
 #[boxed]
 pub async fn list(context: &Context, input: ListTrashRequest) -> Result<ListTrashResponse, Error> {
-    context.blocking(move |context| trash::page(context.view(), context.visibility(), &input)).await
+    let mut page = context.blocking(move |context| trash::page(context.view(), context.visibility(), &input)).await?;
+    page.items.iter_mut().for_each(|item| redact(context, item));
+    Ok(page)
+}
+
+fn redact(context: &Context, item: &mut TrashItem) {
+    if !deployments::is_shown_to(context) {
+        item.kept_while.clear();
+    }
 }
 
 /// The deletion of a tag or digest. `None` if it is not in the trash, or if the caller may not see it.
@@ -43,7 +52,8 @@ pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Opti
     let Ok(repository) = context.visible_repository(repository) else { return Ok(None) };
     let Ok(reference) = Reference::parse(reference) else { return Ok(None) };
     let oldest = context.visibility().trash_start(context.view(), &repository)?.unwrap_or_default();
-    let found = trash::find(context.view(), context.visibility(), &repository, &reference)?;
+    let mut found = trash::find(context.view(), context.visibility(), &repository, &reference)?;
+    found.iter_mut().for_each(|item| redact(context, item));
     Ok(found.filter(|item| item.deleted_revision >= oldest.0))
 }
 

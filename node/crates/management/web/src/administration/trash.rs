@@ -105,7 +105,15 @@ fn row(request: &PageRequest, item: &TrashItem) -> Html {
             td { (tags(&item.tag_names, item.tags)) }
             td { @if item.kind == "tag" { (ui::none()) } @else { (ui::size(item.bytes)) } }
             td { (ui::ago(item.deleted_at_ms)) span.sub { "by " (ui::text(&deleted_by)) } }
-            td { (ui::ago(item.expires_at_ms)) }
+            td {
+                @match (item.kind.as_str(), item.kept_while.as_str()) {
+                    (_, "") => { (ui::ago(item.expires_at_ms)) }
+                    ("repository", reason) => {
+                        (ui::ago(item.expires_at_ms)) span.sub { "except " (ui::text(reason)) " images" }
+                    }
+                    (_, reason) => { "Not while " (ui::text(reason)) }
+                }
+            }
             td { div.row.buttons {
                 @if request.can_operate() || allowed.admin { (button("Purge", PURGE)) }
                 @if request.can_operate() || allowed.push { (button("Restore", RESTORE)) }

@@ -23,7 +23,10 @@ pub(super) async fn page(request: &PageRequest, repository: &str, reference: &st
     let facts = [
         ("Deleted by", ui::text(&actor::label(&item.deleted_by, &item.deleted_by_type))),
         ("Deleted", html! { (ui::ago(item.deleted_at_ms)) span.sub { (ui::timestamp(item.deleted_at_ms)) } }),
-        ("Restorable until", ui::timestamp(item.expires_at_ms)),
+        match item.kept_while.as_str() {
+            "" => ("Restorable until", ui::timestamp(item.expires_at_ms)),
+            reason => ("Expires", html! { "Not while it is " (ui::text(reason)) }),
+        },
         ("Image", if is_image_stored { parts::digest_link(repository, &digest) } else { ui::digest(&digest) }),
     ];
     let body = html! { (ui::notice(Tone::WARNING, title, cause, next_step)) (ui::card("Deletion", ui::facts(facts))) };

@@ -151,6 +151,9 @@ fn trash_keeps_a_deployed_image_until_its_protection_ends() {
     assert_eq!(fixture.view().trashed_tag(&repo(APP), &tag("v1")).unwrap(), Some(digest(102)));
     assert!(matches!(fixture.run_refused(whole(TrashAction::Purge)), Refusal::Deployed { .. }));
     assert!(fixture.view().deployment_refusal("team").unwrap().is_some());
+    for image in [Some(&digest(102)), None] {
+        assert_eq!(fixture.view().keep_reason(&repo(APP), image).unwrap(), Some(crate::view::KeepReason::Deployed));
+    }
 
     let removed = vec![by_tag("v1"), by_digest(105)];
     let removal = DeploymentReport { reporter: "prod".to_owned(), removed, is_removal: true, ..Default::default() };

@@ -1,7 +1,7 @@
 //! Lists the trash in pages, and finds single items in it.
 
 use domain::digest::encode_hex;
-use domain::{Reference, RepositoryName, Revision, Tag};
+use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use proto::admin::{ListTrashRequest, ListTrashResponse, TrashItem};
 use state::View;
 use state::rows::Deletion;
@@ -46,7 +46,9 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
                 return Ok(ListTrashResponse { next: Some(format!("{name}:")), ..response });
             }
             let (tags, manifests, bytes) = (usage.tags, usage.manifests, usage.bytes);
-            response.items.push(TrashItem { tags, manifests, bytes, ..item("repository", name, deletion, visibility) });
+            let kept_while = kept_while(view, name, None)?;
+            let whole = item("repository", name, deletion, visibility);
+            response.items.push(TrashItem { tags, manifests, bytes, kept_while, ..whole });
             continue;
         }
         let mut position = if name.as_str() == first { decode_position(start) } else { Vec::new() };
@@ -72,8 +74,13 @@ pub fn find(
 ) -> Result<Option<TrashItem>, Error> {
     let Some((digest, deletion)) = view.deletion_of(repository, reference)? else { return Ok(None) };
     let kind = if view.manifest(repository, &digest)?.is_some() { "tag" } else { "image" };
-    let found = item(kind, repository, deletion, visibility);
+    let kept_while = kept_while(view, repository, Some(&digest))?;
+    let found = TrashItem { kept_while, ..item(kind, repository, deletion, visibility) };
     Ok(Some(TrashItem { reference: Some(reference.to_string()), digest: Some(digest.to_string()), ..found }))
+}
+
+fn kept_while(view: &View, repository: &RepositoryName, digest: Option<&Digest>) -> Result<String, Error> {
+    Ok(view.keep_reason(repository, digest)?.map(|reason| reason.to_string()).unwrap_or_default())
 }
 
 fn decode_position(hex: &str) -> Vec<u8> {
@@ -123,6 +130,7 @@ fn image_item(
         tags: tags.count,
         manifests,
         bytes,
+        kept_while: kept_while(view, repository, Some(&digest))?,
         ..item(if manifests == 0 { "tag" } else { "image" }, repository, deletion, visibility)
     })
 }
