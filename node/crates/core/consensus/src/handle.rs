@@ -129,6 +129,12 @@ impl Handle {
     /// Starts a backup of the locally applied state.
     #[boxed]
     pub async fn back_up(&self) -> std::io::Result<Backup> {
+        Ok(Backup::begin(self.raft_node()).await?.0)
+    }
+
+    /// Also returns a view of exactly the rows in the backup. Drop it soon, because it keeps old pages on the disk.
+    #[boxed]
+    pub async fn back_up_with_view(&self) -> std::io::Result<(Backup, view::View)> {
         Backup::begin(self.raft_node()).await
     }
 

@@ -1,6 +1,5 @@
 //! Writes the metadata of a backup, in the format of `cluster-cli backup`, and then the list of its blobs.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -54,14 +53,9 @@ pub(crate) async fn write(
     let probe = destination.run(move |it| it.storage.mark(&probe).map(|()| drop(it.storage.remove(&probe))));
     probe.await.map_err(failed)?;
     let mut writer = ObjectWriter::new(destination, name.to_string());
-    let mut views = vec![registry.metadata.local_view().map_err(snapshot_error)?];
-    let mut snapshot = registry.metadata.back_up().await.map_err(snapshot_error)?;
-    // The snapshot is not older than the first view, and not newer than the second.
-    if views[0].revision() != snapshot.revision() {
-        views.push(registry.metadata.local_view().map_err(snapshot_error)?);
-    }
+    let (mut snapshot, view) = registry.metadata.back_up_with_view().await.map_err(snapshot_error)?;
     let region = registry.metadata.region();
-    let needed = runtime::spawn_blocking(move || stores_blobs.then(|| needed_blobs(&views, region)).transpose());
+    let needed = runtime::spawn_blocking(move || stores_blobs.then(|| needed_blobs(&view, region)).transpose());
     let list = needed.await.map_err(snapshot_error)?.map_err(snapshot_error)?.map(Arc::new);
     // Read the keys after the state. A key is added before it seals anything, so none can be missing.
     let key_section = match key {
@@ -85,8 +79,13 @@ pub(crate) async fn write(
     require_eligible(&*registry.host)?;
     let bytes = writer.finish().await.map_err(failed)?;
     let list = list.map(|list| (ListName { backup: name.clone(), checksum }, list));
-    if let Some((name, list)) = &list {
-        write_list(destination, name, list).await.map_err(failed)?;
+    if let Some((name, list)) = &list
+        && let Err(error) = write_list(destination, name, list).await
+    {
+        // Each retry would leave another backup without blobs, and these would rotate out the complete ones.
+        let file = name.backup.to_string();
+        drop(destination.run(move |destination| destination.storage.remove(&file)).await);
+        return Err(failed(error));
     }
     Ok(Written { revision, bytes, list })
 }
@@ -99,21 +98,13 @@ pub(crate) async fn write_list(destination: &Destination, name: &ListName, list:
     writer.finish().await.map(drop)
 }
 
-/// The blobs that any of the views needs.
-fn needed_blobs(views: &[View], region: RegionId) -> Result<BlobList, state::view::Error> {
-    let mut list = BlobList::default();
-    let mut left_out = BTreeSet::new();
-    for view in views {
-        let mut added = Vec::new();
-        left_out.extend(view.visit_blobs_to_back_up(region, &mut |digest, blob| {
-            if list.position(&digest).is_none() {
-                added.push(BlobRef { digest, size: blob.size, root: blob.root });
-            }
-        })?);
-        list.blobs.append(&mut added);
-        list.blobs.sort_unstable_by_key(|blob| blob.digest);
-    }
-    Ok(BlobList { left_out: left_out.into_iter().collect(), ..list })
+fn needed_blobs(view: &View, region: RegionId) -> Result<BlobList, state::view::Error> {
+    let mut blobs = Vec::new();
+    let left_out = view.visit_blobs_to_back_up(region, &mut |digest, blob| {
+        blobs.push(BlobRef { digest, size: blob.size, root: blob.root });
+    })?;
+    blobs.sort_unstable_by_key(|blob| blob.digest);
+    Ok(BlobList { blobs, left_out: left_out.into_iter().collect() })
 }
 
 /// Writes an object of unknown size, and holds at most one part of it in memory. A failed write leaves its upload for

@@ -5,10 +5,10 @@ use std::io;
 use boxed::boxed;
 use bytes::Bytes;
 use domain::Revision;
+use state::view::View;
 
-use crate::raft::storage_error;
 use crate::raft_node::RaftNode;
-use crate::state_machine::{SpoolGuard, StateFile};
+use crate::state_machine::SpoolGuard;
 
 /// A backup in progress. Until it is dropped, its snapshot file and the log entries after it are retained.
 pub struct Backup {
@@ -18,16 +18,12 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Takes a snapshot of this node's applied state.
-    pub(crate) async fn begin(raft_node: &RaftNode) -> io::Result<Backup> {
+    /// Takes a snapshot of this node's applied state. The view has the same rows.
+    pub(crate) async fn begin(raft_node: &RaftNode) -> io::Result<(Backup, View)> {
         let spools = raft_node.spools.clone();
         let threads = raft_node.state_file.threads.clone();
-        let spooling = move || {
-            let meta = StateFile::read_meta(&spools.file.read().map_err(storage_error)?)?;
-            spools.acquire(&meta)
-        };
-        let spool = threads.start(spooling).await.map_err(io::Error::other)??;
-        Ok(Backup { spool, offset: 0, threads })
+        let (spool, view) = threads.start(move || spools.acquire_with_view()).await.map_err(io::Error::other)??;
+        Ok((Backup { spool, offset: 0, threads }, view))
     }
 
     /// The last revision included in the backup.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use domain::Revision;
-use kv::database::{self, Database};
+use kv::database::{self, Database, Snapshot};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use runtime::clock;
 use state::view::{Freshness, View};
@@ -91,12 +91,11 @@ impl<W: Write> Write for HashingWriter<W> {
     }
 }
 
-/// Writes the current state to a spool in `dir`, and deletes older spools. If the state is corrupt, fails and requests
-/// a state check. `progress` increases with each row. Blocking.
-pub(super) fn write(state: &StateFile, dir: &Path, progress: &AtomicU64) -> io::Result<SpoolFile> {
+/// Writes a snapshot of `state` to a spool in `dir`, and deletes older spools. If the state is corrupt, fails and
+/// requests a state check. `progress` increases with each row. Blocking.
+pub(super) fn write(state: &StateFile, snapshot: &Snapshot, dir: &Path, progress: &AtomicU64) -> io::Result<SpoolFile> {
     let started = clock::now();
-    let snapshot = state.read().map_err(storage_error)?;
-    let meta = StateFile::read_meta(&snapshot)?;
+    let meta = StateFile::read_meta(snapshot)?;
     let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
     std::fs::create_dir_all(dir)?;
     for stale in std::fs::read_dir(dir)?.flatten() {
@@ -123,7 +122,7 @@ pub(super) fn write(state: &StateFile, dir: &Path, progress: &AtomicU64) -> io::
         rows += 1;
         progress.fetch_add(1, Ordering::Relaxed);
     }
-    if state_hasher.hash() != View::stored_hash(&snapshot).map_err(storage_error)? {
+    if state_hasher.hash() != View::stored_hash(snapshot).map_err(storage_error)? {
         return Err(report_corruption("its contents do not match the state hash".to_owned()));
     }
     // An empty key terminates the rows. Real keys are never empty.

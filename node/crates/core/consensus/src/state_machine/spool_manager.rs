@@ -7,13 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use domain::NodeId;
+use domain::{NodeId, Revision};
+use kv::database::Snapshot;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
+use state::view::{Freshness, View};
 
 use super::spool::{self, SpoolFile};
 use super::state_file::StateFile;
 use crate::model::SnapshotStats;
+use crate::raft::storage_error;
 use crate::raft::types::SnapshotMeta;
 
 /// A spool that is unused for this long is deleted, and no longer blocks log purging.
@@ -142,13 +145,31 @@ impl SpoolManager {
     /// `minimum` after the transfer. Blocking.
     pub(crate) fn acquire(self: &Arc<Self>, minimum: &SnapshotMeta) -> io::Result<SpoolGuard> {
         let _guard = self.write_lock.lock();
+        self.reuse_or_write(&self.file.read().map_err(storage_error)?, minimum)
+    }
+
+    /// Returns a spool of the applied state, and a view of exactly the same rows. Blocking.
+    pub(crate) fn acquire_with_view(self: &Arc<Self>) -> io::Result<(SpoolGuard, View)> {
+        let _guard = self.write_lock.lock();
+        let snapshot = self.file.read().map_err(storage_error)?;
+        let meta = StateFile::read_meta(&snapshot)?;
+        let spool = self.reuse_or_write(&snapshot, &meta)?;
+        if spool.file.meta.last_log_id != meta.last_log_id {
+            return Err(io::Error::other("the state is older than its last snapshot"));
+        }
+        let revision = Revision(spool.file.index());
+        Ok((spool, View::new(snapshot, revision, Freshness::Local)))
+    }
+
+    /// The caller holds `write_lock`.
+    fn reuse_or_write(self: &Arc<Self>, snapshot: &Snapshot, minimum: &SnapshotMeta) -> io::Result<SpoolGuard> {
         if let Some(active) = self.current.lock().as_mut()
             && active.file.meta.last_log_id >= minimum.last_log_id
         {
             active.users += 1;
             return Ok(SpoolGuard { spools: self.clone(), file: active.file.clone() });
         }
-        let file = spool::write(&self.file, &self.dir, &self.traffic.spooled_rows)?;
+        let file = spool::write(&self.file, snapshot, &self.dir, &self.traffic.spooled_rows)?;
         if file.meta.last_log_id < minimum.last_log_id {
             return Err(io::Error::other("the state is older than the requested snapshot"));
         }

@@ -76,6 +76,20 @@ async fn spool_in_use_stays_readable_after_a_newer_one_is_written() {
     assert_eq!(blake3::hash(&older.file.read_chunk(0).unwrap()), older.file.blake3);
 }
 
+/// A scheduled backup lists its blobs from the view.
+#[tokio::test]
+async fn spool_and_its_view_have_the_same_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let machine = machine(dir.path(), 5);
+    let _older = machine.spools.acquire(&meta(5)).unwrap();
+    let database = machine.file.database();
+    let mut batch = Batch::begin(&database).unwrap();
+    batch.set_last_applied(&wire::encode_log_id(&meta(6).last_log_id.unwrap())).unwrap();
+    batch.commit(CommitMode::Durable).unwrap();
+    let (spool, view) = machine.spools.acquire_with_view().unwrap();
+    assert_eq!((spool.file.index(), view.revision().0), (6, 6));
+}
+
 /// A snapshot changes rows without any batch, so an index that follows the journal must be built again.
 #[tokio::test]
 async fn installing_a_snapshot_invalidates_the_journal() {
