@@ -83,6 +83,12 @@ pub const VOTERS_MAX: usize = 7;
 /// Default age, in cluster time, at which an abandoned upload session is purged.
 pub const UPLOAD_EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// How long the blobs of a deleted backup are kept, for a reader that cannot write a pin: four intervals of the
+/// schedule, and at most a day.
+pub fn backup_grace_ms(interval_ms: u64) -> u64 {
+    interval_ms.saturating_mul(4).min(24 * 60 * 60 * 1000)
+}
+
 /// Maximum tags in one report of the images that a region has fully replicated.
 pub const ARRIVALS_MAX: usize = 500;
 

@@ -6,7 +6,7 @@ use std::io;
 use itertools::Itertools as _;
 
 use crate::destination::{Destination, reason};
-use crate::layout::{COMPLETE_SUFFIX, Checksum, FOLDERS, LISTS, ListName, PARTIAL_SUFFIX, PIN_SUFFIX};
+use crate::layout::{self, COMPLETE_SUFFIX, Checksum, FOLDERS, LISTS, ListName, PARTIAL_SUFFIX, PIN_SUFFIX};
 use crate::list::BlobList;
 use crate::name::{BackupName, Series};
 use crate::storage::{Listing, Object};
@@ -39,8 +39,17 @@ impl StoredBackup {
 pub(crate) struct ListState {
     /// By the destination's clock. `None` if only its mark or a pin exists.
     pub(crate) written_ms: Option<u64>,
-    pub(crate) is_complete: bool,
+    /// When its last blob was stored, by the same clock.
+    pub(crate) completed_ms: Option<u64>,
     pub(crate) pins: Vec<Object>,
+    /// Each with its period in milliseconds.
+    pub(crate) grace_marks: Vec<(Object, u64)>,
+}
+
+impl ListState {
+    pub(crate) fn is_complete(&self) -> bool {
+        self.completed_ms.is_some()
+    }
 }
 
 /// The names at a destination. No file has been opened for it.
@@ -76,10 +85,11 @@ impl Catalog {
         self.lists.iter().filter(move |(list, _)| list.checksum == checksum)
     }
 
-    /// The time of the newest list by the destination's clock, which has therefore reached at least that.
+    /// The time of the writer's newest backup by the destination's clock, which has therefore reached at least that.
     pub(crate) fn clock_ms(&self, writer: &Series) -> u64 {
-        let own = self.lists.iter().filter(|(list, _)| list.backup.series == *writer);
-        own.max_by_key(|(list, _)| list.backup.sequence).and_then(|(_, state)| state.written_ms).unwrap_or(0)
+        let named = self.top.objects.iter().filter_map(|object| Some((BackupName::parse(&object.name)?, object)));
+        let own = named.filter(|(name, _)| name.series == *writer);
+        own.max_by_key(|(name, _)| name.sequence).map_or(0, |(_, object)| object.modified_ms)
     }
 }
 
@@ -89,7 +99,7 @@ fn stored_backup(object: &Object, name: Option<BackupName>, list: Option<(&ListN
         bytes: object.bytes,
         name,
         list: list.map(|(list, _)| list.clone()),
-        is_complete: list.is_some_and(|(_, state)| state.is_complete),
+        is_complete: list.is_some_and(|(_, state)| state.is_complete()),
     }
 }
 
@@ -106,9 +116,13 @@ impl Destination {
             let Some((list, suffix)) = ListName::split(&object.name) else { continue };
             match suffix {
                 "" => lists.entry(list).or_default().written_ms = Some(object.modified_ms),
-                COMPLETE_SUFFIX => lists.entry(list).or_default().is_complete = true,
+                COMPLETE_SUFFIX => lists.entry(list).or_default().completed_ms = Some(object.modified_ms),
                 _ if suffix.ends_with(PIN_SUFFIX) => lists.entry(list).or_default().pins.push(object),
-                _ => {}
+                _ => {
+                    if let Some(grace_ms) = layout::parse_grace(suffix) {
+                        lists.entry(list).or_default().grace_marks.push((object, grace_ms));
+                    }
+                }
             }
         }
         Ok(Catalog { top: self.storage.list("")?, lists })
@@ -147,7 +161,8 @@ impl Destination {
             }
             let checksum = self.read_checksum(file, *bytes).ok();
             let lists = checksum.into_iter().flat_map(|(checksum, _)| catalog.lists_of(checksum));
-            let list = lists.max_by_key(|(list, state)| (!in_use.contains(*list), state.is_complete, state.written_ms));
+            let list =
+                lists.max_by_key(|(list, state)| (!in_use.contains(*list), state.is_complete(), state.written_ms));
             backups.push(stored_backup(&object, list.map(|(list, _)| list.backup.clone()), list));
         }
         Ok(oldest_first(backups))

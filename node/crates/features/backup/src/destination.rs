@@ -8,7 +8,7 @@ use std::{fmt, io};
 
 use blobs::BucketConfig;
 use domain::Digest;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::ThreadPool;
 use runtime::clock::{self, Instant};
 use tokio::sync::Semaphore;
@@ -67,6 +67,8 @@ pub struct Destination {
 struct Repairs {
     listed_at: Option<Instant>,
     newest_copy: HashMap<Digest, u32>,
+    /// When the last of them was stored, by the destination's clock.
+    last_ms: u64,
 }
 
 impl Destination {
@@ -107,18 +109,28 @@ impl Destination {
 
     /// The number of a blob's last copy, which is 0 unless the blob has been repaired.
     pub(crate) fn newest_copy(&self, digest: &Digest) -> io::Result<u32> {
+        Ok(self.repairs()?.newest_copy.get(digest).copied().unwrap_or(0))
+    }
+
+    /// By the destination's clock, or 0 if no blob has been repaired.
+    pub(crate) fn last_repair_ms(&self) -> io::Result<u64> {
+        Ok(self.repairs()?.last_ms)
+    }
+
+    fn repairs(&self) -> io::Result<MutexGuard<'_, Repairs>> {
         let mut repairs = self.repairs.lock();
         if repairs.listed_at.is_none_or(|at| at.elapsed() > REPAIRS_AGE_MAX) {
-            let mut newest_copy = HashMap::new();
+            let mut listed = Repairs { listed_at: Some(clock::now()), ..Repairs::default() };
             for object in self.storage.list(REPAIRED)?.objects {
                 if let Some((digest, copy)) = layout::parse_numbered(&object.name) {
-                    let newest: &mut u32 = newest_copy.entry(digest).or_default();
+                    let newest = listed.newest_copy.entry(digest).or_default();
                     *newest = copy.max(*newest);
+                    listed.last_ms = listed.last_ms.max(object.modified_ms);
                 }
             }
-            *repairs = Repairs { listed_at: Some(clock::now()), newest_copy };
+            *repairs = listed;
         }
-        Ok(repairs.newest_copy.get(digest).copied().unwrap_or(0))
+        Ok(repairs)
     }
 
     pub(crate) fn record_repair(&self, digest: Digest, copy: u32) {

@@ -5,6 +5,7 @@
 //! lists/BACKUP.HASH                  the blobs that it needs; written before any of them
 //! lists/BACKUP.HASH.complete         empty; written after all of them
 //! lists/BACKUP.HASH.ID.pin           empty; a restore or a check is reading the backup
+//! lists/BACKUP.HASH.MS.grace         empty; the backup is gone, and its blobs stay for that many milliseconds
 //! blobs/ALGORITHM/XX/HEX             a blob
 //! repaired/ALGORITHM-HEX-N           its later copies, from 1
 //! COPY.hashes                        the chunk hashes of a copy above 1 MiB; written before it
@@ -33,6 +34,7 @@ pub(crate) const FOLDERS: [&str; 6] = [LISTS, "blobs", REPAIRED, DAMAGED, LOCKS,
 
 pub(crate) const COMPLETE_SUFFIX: &str = ".complete";
 pub(crate) const PIN_SUFFIX: &str = ".pin";
+pub(crate) const GRACE_SUFFIX: &str = ".grace";
 pub(crate) const RELEASED_SUFFIX: &str = ".released";
 /// Earlier releases mark an unfinished backup with this.
 pub(crate) const PARTIAL_SUFFIX: &str = ".part";
@@ -58,6 +60,10 @@ impl ListName {
         format!("{self}{COMPLETE_SUFFIX}")
     }
 
+    pub(crate) fn grace_mark(&self, grace_ms: u64) -> String {
+        format!("{self}.{grace_ms}{GRACE_SUFFIX}")
+    }
+
     pub(crate) fn new_pin(&self) -> String {
         format!("{self}.{}{PIN_SUFFIX}", random_id())
     }
@@ -67,6 +73,11 @@ impl fmt::Display for ListName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{LISTS}/{}.{}", self.backup, encode_hex(&self.checksum))
     }
+}
+
+/// The milliseconds of a grace mark, given what follows the name of its list.
+pub(crate) fn parse_grace(suffix: &str) -> Option<u64> {
+    suffix.strip_prefix('.')?.strip_suffix(GRACE_SUFFIX)?.parse().ok()
 }
 
 /// Copy 0 is the first.

@@ -4,6 +4,8 @@
 //!   reads the lists. At least one of them therefore sees the other.
 //! - A reader stores a pin, and then checks that the backup still exists. A pruning node looks for pins after it has
 //!   seen that a backup is gone.
+//! - A drill, or a reader that may not write, stores no pin. For them, a pruning node marks a list when it first sees
+//!   that its backup is gone, and the blobs stay for a grace period from then.
 //!
 //! Locks and pins of crashed processes expire. Their ages are differences between times of the destination's clock.
 
@@ -57,6 +59,10 @@ impl ListState {
     pub(crate) fn is_pinned(&self, now_ms: u64) -> bool {
         self.pins.iter().any(|pin| now_ms.saturating_sub(pin.modified_ms) < PIN_LIFETIME_MS)
     }
+
+    pub(crate) fn is_in_grace(&self, now_ms: u64) -> bool {
+        self.grace_marks.iter().any(|(mark, grace_ms)| now_ms.saturating_sub(mark.modified_ms) < *grace_ms)
+    }
 }
 
 pub(crate) struct PruneLock {
@@ -106,7 +112,7 @@ impl Destination {
         self.storage.remove(&lock.object).or_else(|_| self.storage.mark(&format!("{}{RELEASED_SUFFIX}", lock.object)))
     }
 
-    /// Waits for the nodes that may not have seen the writer's list. `written_ms` is the time of that list.
+    /// Waits for the nodes that may not have seen the writer's list. `written_ms` is the time of its backup.
     pub(crate) async fn wait_for_pruning(&self, writer: &Series, written_ms: u64) -> io::Result<()> {
         let started = clock::now();
         let own = layout::temporary_prefix(writer);

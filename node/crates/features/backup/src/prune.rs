@@ -1,7 +1,8 @@
 //! Deletes expired backups, and the blobs that no backup at the destination needs.
 //!
-//! A list whose backup is gone is an orphan. The blobs that only orphans name are deleted, and then the orphans, so an
-//! interrupted run is continued by the next. If a backup or a list cannot be read, no blob is deleted.
+//! A list whose backup is gone is an orphan. After a grace period, the blobs that only orphans name are deleted, and
+//! then the orphans, so an interrupted run is continued by the next. If a backup or a list cannot be read, no blob is
+//! deleted.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -29,6 +30,7 @@ const ABANDONED_AGE_MS: u64 = 7 * 24 * 3_600_000;
 pub(crate) struct Pruner {
     destination: Destination,
     writer: Series,
+    grace_ms: u64,
     /// The checksums of the files that had to be read in full, and `None` for foreign ones.
     identified: Arc<Mutex<HashMap<Object, Option<Checksum>>>>,
 }
@@ -48,8 +50,8 @@ fn unreadable(file: &str, error: &io::Error) -> io::Error {
 }
 
 impl Pruner {
-    pub(crate) fn new(destination: Destination, writer: Series) -> Pruner {
-        Pruner { destination, writer, identified: Arc::default() }
+    pub(crate) fn new(destination: Destination, writer: Series, grace_ms: u64) -> Pruner {
+        Pruner { destination, writer, grace_ms, identified: Arc::default() }
     }
 
     async fn run<T: Send + 'static>(
@@ -117,7 +119,8 @@ impl Pruner {
     }
 
     fn find_garbage(&self) -> io::Result<Garbage> {
-        let (_, orphans) = self.survey()?;
+        let (catalog, mut orphans) = self.survey()?;
+        self.apply_grace(&catalog, &mut orphans)?;
         let mut garbage = Garbage { orphans, ..Garbage::default() };
         for orphan in &garbage.orphans {
             let read = self.destination.visit_list(orphan, &mut |blob| {
@@ -130,6 +133,27 @@ impl Pruner {
             self.narrow(&mut garbage)?;
         }
         Ok(garbage)
+    }
+
+    /// Starts the grace period of new orphans, and takes out those whose period has not ended.
+    fn apply_grace(&self, catalog: &Catalog, orphans: &mut HashSet<ListName>) -> io::Result<()> {
+        let now_ms = catalog.clock_ms(&self.writer);
+        for (list, state) in catalog.lists.iter().filter(|(_, state)| state.written_ms.is_some()) {
+            if !orphans.contains(list) {
+                // The backup has been put back, so its next deletion starts a new period.
+                self.remove_marks(state.grace_marks.iter().map(|(mark, _)| mark))?;
+            } else if state.grace_marks.is_empty() && self.grace_ms > 0 {
+                self.destination.storage.mark(&list.grace_mark(self.grace_ms))?;
+                orphans.remove(list);
+            } else if state.is_in_grace(now_ms) {
+                orphans.remove(list);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_marks<'a>(&self, mut marks: impl Iterator<Item = &'a Object>) -> io::Result<()> {
+        marks.try_for_each(|mark| self.destination.storage.remove(&format!("{LISTS}/{}", mark.name)))
     }
 
     /// Takes out whatever is needed by now. A list must be an orphan in every survey, because one can miss a file
@@ -272,10 +296,9 @@ impl Pruner {
         let mut lists = self.destination.catalog()?.lists;
         for orphan in &garbage.orphans {
             storage.remove(&orphan.complete_mark())?;
-            for pin in lists.remove(orphan).unwrap_or_default().pins {
-                storage.remove(&format!("{LISTS}/{}", pin.name))?;
-            }
             storage.remove(&orphan.to_string())?;
+            let state = lists.remove(orphan).unwrap_or_default();
+            self.remove_marks(state.pins.iter().chain(state.grace_marks.iter().map(|(mark, _)| mark)))?;
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::ReadConsistency;
+use domain::limits::backup_grace_ms;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
@@ -78,7 +79,8 @@ impl Schedule {
     async fn run(mut self) {
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX.min(self.settings.interval));
         let destination = self.open(&mut backoff).await;
-        let pruner = Pruner::new(destination.clone(), self.series.clone());
+        let interval_ms = self.settings.interval.as_millis().try_into().unwrap_or(u64::MAX);
+        let pruner = Pruner::new(destination.clone(), self.series.clone(), backup_grace_ms(interval_ms));
         let sender = Sender { destination, source: self.registry.clone(), throttle: Throttle::default() };
         loop {
             if let Some(due) = self.due.filter(|_| self.is_finished) {
@@ -244,7 +246,8 @@ impl Schedule {
         let outcome = transfer.run(sender, &self.status, stop_at).await;
         if matches!(outcome, Ok(Outcome::Complete)) {
             let name = &transfer.name.backup;
-            let (blobs, bytes) = (transfer.list.blobs.len(), transfer.list.bytes());
+            let blobs = transfer.list.blobs.len();
+            let bytes = transfer.list.bytes();
             tracing::info!(%name, blobs, bytes, "scheduled backup is complete");
             self.status.lock().last_success_ms = name.unix_seconds * 1_000;
         } else {

@@ -102,9 +102,12 @@ impl Transfer {
             }
         };
         if let Some(base) = choose_base(&catalog, &live, &name) {
+            // A later repair may belong to a larger loss, of which only a crashed process or another node has learned.
+            let is_intact = catalog.lists[base].completed_ms >= Some(destination.last_repair_ms()?);
+            let known = if is_intact { Presence::Trusted } else { Presence::Doubted };
             // Without the base, every blob is looked up.
             destination
-                .visit_list(base, &mut |blob| set(blob, Presence::Trusted))
+                .visit_list(base, &mut |blob| set(blob, known))
                 .map(drop)
                 .or_else(|error| Condition::from_error(error).map(drop))?;
         }
@@ -160,7 +163,7 @@ impl Transfer {
         let noted = &destination.run(Destination::noted_damage).await?;
         let selected = self.select(|blob, presence| match presence {
             Presence::Stored | Presence::Damaged => false,
-            _ => noted.contains(&blob.digest) || (presence == Presence::Trusted && share.contains(&blob.digest)),
+            _ => noted.contains(&blob.digest) || (presence != Presence::Unknown && share.contains(&blob.digest)),
         });
         // A share can be empty, and must still notice that the blobs have been deleted.
         let mut has_lost_blobs = match self.presence.iter().position(|presence| *presence == Presence::Trusted) {
@@ -311,7 +314,7 @@ async fn check_blob(sender: &Sender, blob: BlobRef, is_noted: bool) -> io::Resul
 fn choose_base<'a>(catalog: &Catalog, live: &'a HashSet<ListName>, own: &ListName) -> Option<&'a ListName> {
     let writer = &own.backup.series;
     let complete =
-        live.iter().filter(|list| list.backup.series.cluster == writer.cluster && catalog.lists[*list].is_complete);
+        live.iter().filter(|list| list.backup.series.cluster == writer.cluster && catalog.lists[*list].is_complete());
     complete.max_by_key(|list| (list.backup.series == *writer, catalog.lists[*list].written_ms, list.backup.sequence))
 }
 
@@ -330,7 +333,7 @@ fn earlier_writer<'a>(
         let is_peer = (series.cluster, series.incarnation) == (writer.cluster, writer.incarnation) && series != writer;
         let is_superseded =
             live.iter().any(|it| it.backup.series == *series && it.backup.sequence > list.backup.sequence);
-        is_peer && !catalog.lists[*list].is_complete && !is_superseded
+        is_peer && !catalog.lists[*list].is_complete() && !is_superseded
     };
     let is_recent =
         |other: &(u64, String)| *other < own_order && Duration::from_millis(own_order.0 - other.0) < interval;

@@ -1,6 +1,7 @@
 //! Says which members take scheduled backups, whether the cluster has a complete one, and how long they are kept.
 
 use domain::calendar::format_utc;
+use domain::limits::backup_grace_ms;
 use domain::repository::prefix_argument;
 use itertools::Itertools as _;
 
@@ -86,6 +87,13 @@ pub fn warnings<'a>(nodes: impl IntoIterator<Item = &'a Node>, have_all_answered
     warnings
 }
 
+/// The blobs of an expired backup are deleted by the first backup after their grace period.
+fn retention_ms(schedule: &BackupSchedule) -> Option<u64> {
+    let interval_ms = schedule.interval_ms;
+    let pruning_ms = if schedule.stores_blobs { backup_grace_ms(interval_ms).saturating_add(interval_ms) } else { 0 };
+    Some(interval_ms.saturating_mul(schedule.keep?).saturating_add(pruning_ms))
+}
+
 /// Says until when backups hold what is purged now. `None` if there are none.
 pub fn describe_retention(nodes: &[Node], have_all_answered: bool, now_ms: u64) -> Option<String> {
     const NEVER_EXPIRE: &str =
@@ -95,7 +103,7 @@ pub fn describe_retention(nodes: &[Node], have_all_answered: bool, now_ms: u64) 
     let holds_layers = schedules.iter().any(|schedule| schedule.stores_blobs);
     let what = if holds_layers { "the layers" } else { "the manifests" };
     let relevant = schedules.into_iter().filter(|schedule| schedule.stores_blobs == holds_layers);
-    let Some(kept_ms) = relevant.filter_map(|it| Some(it.interval_ms.saturating_mul(it.keep?))).max() else {
+    let Some(kept_ms) = relevant.filter_map(retention_ms).max() else {
         return (!have_all_answered).then(|| UNKNOWN.to_owned());
     };
     let is_stuck = |code: &str| {
@@ -184,7 +192,7 @@ mod tests {
         };
         let daily = BackupSchedule { interval_ms: 24 * HOUR_MS, keep: Some(30), ..complete(1) };
         let sentence = retention([Some(complete(1)), Some(daily)], true).unwrap();
-        assert!(sentence.contains("the layers until about 1970-01-31 00:00"), "{sentence}");
+        assert!(sentence.contains("the layers until about 1970-02-02 00:00"), "{sentence}");
         assert_eq!(retention([None, None], true), None);
         assert!(retention([None, None], false).is_some());
     }

@@ -136,6 +136,14 @@ impl Fixture {
         fs::read_dir(self.path(folder)).unwrap().map(|entry| entry.unwrap().path()).collect()
     }
 
+    /// Makes the files of a folder older, as if the destination's clock had advanced.
+    pub(crate) fn age(&self, folder: &str, by: Duration) {
+        for path in self.files(folder) {
+            let file = fs::File::open(path).unwrap();
+            file.set_modified(file.metadata().unwrap().modified().unwrap() - by).unwrap();
+        }
+    }
+
     pub(crate) fn first_copy(&self, blob: BlobRef) -> PathBuf {
         self.path(&layout::blob_copy(&blob.digest, 0))
     }
@@ -177,7 +185,7 @@ impl Fixture {
             refuses_deletions: false.into(),
         });
         let destination = Destination::new(recorder.clone());
-        let pruner = Pruner::new(destination.clone(), series.clone());
+        let pruner = Pruner::new(destination.clone(), series.clone(), 0);
         let sender = Sender { destination, source: self.registry.clone(), throttle: Throttle::default() };
         Writer { series, sender, pruner, recorder, status: Mutex::default() }
     }

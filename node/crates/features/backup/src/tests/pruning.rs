@@ -3,6 +3,7 @@
 use std::fs;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use blobs::Reserve;
 
@@ -11,6 +12,7 @@ use super::fixture::Writer;
 use crate::layout::{self, ListName};
 use crate::list::{BlobList, BlobRef};
 use crate::name::BackupName;
+use crate::prune::Pruner;
 use crate::transfer::Outcome;
 
 /// Two backups. Only the first, whose file name is returned, needs the returned blob.
@@ -104,6 +106,31 @@ async fn pin_keeps_the_backup_and_its_blobs() {
     assert!(fixture.can_restore(old));
     pin.release();
     assert_eq!(writer.clean_up().await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn blobs_outlive_their_backup_by_the_grace_period() {
+    let (fixture, mut paris, first, old) = start().await;
+    paris.pruner = Pruner::new(paris.sender.destination.clone(), paris.series.clone(), 24 * 3_600_000);
+    let metadata = fs::read(fixture.path(&first)).unwrap();
+    assert_eq!(paris.clean_up().await.unwrap(), 0);
+    assert!(!fixture.path(&first).exists());
+    fixture.age("lists", Duration::from_hours(23));
+    let without_grace = fixture.writer("oslo");
+    without_grace.back_up(1, &[]).await;
+    assert_eq!(without_grace.clean_up().await.unwrap(), 0);
+
+    // A backup that is put back gets a whole period again.
+    fs::write(fixture.path(&first), metadata).unwrap();
+    assert_eq!(paris.pruner.prune().await.unwrap(), 0);
+    assert_eq!(paris.clean_up().await.unwrap(), 0);
+    fixture.age("lists", Duration::from_hours(23));
+    assert_eq!(paris.clean_up().await.unwrap(), 0);
+    assert!(fixture.can_restore(old));
+
+    fixture.age("lists", Duration::from_hours(2));
+    assert_eq!(paris.clean_up().await.unwrap(), 1);
+    assert_eq!(fixture.files("lists").len(), 4, "the lists of two backups, and their marks");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use blobs::Reserve;
 
@@ -160,6 +161,13 @@ async fn blobs_outside_the_share_are_repaired_after_a_note_or_a_loss() {
     writer.back_up(4, &blobs).await;
     assert!(fixture.can_restore(odd[0]) && fixture.can_restore(odd[1]));
     assert_eq!(writer.status.lock().repaired_blobs, 3);
+
+    // The process has crashed after it repaired the first blob of a loss.
+    fixture.age("lists", Duration::from_hours(1));
+    let lost = *odd[2..].iter().max_by_key(|blob| blob.digest).unwrap();
+    fs::remove_file(fixture.first_copy(lost)).unwrap();
+    fixture.writer("paris").back_up(6, &blobs).await;
+    assert!(fixture.can_restore(lost));
 }
 
 #[tokio::test]

@@ -222,7 +222,7 @@ pub async fn show_operation(context: &Context, request: ShowTrashOperationReques
 }
 
 /// A purge does not reach into backups, so its result says how long they keep what it has removed.
-async fn mention_backups(services: &Services, operation: &mut TrashOperation) {
+pub(crate) async fn mention_backups(services: &Services, operation: &mut TrashOperation) {
     if operation.action == TrashAction::Purge.to_string()
         && operation.state != "failed"
         && let Some(sentence) = backups::describe_retention(services).await

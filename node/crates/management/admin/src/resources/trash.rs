@@ -60,7 +60,9 @@ pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Opti
 #[boxed]
 pub async fn operation(context: &Context, input: OperationInput) -> Result<TrashOperation, Error> {
     let repository = context.visible_repository(&input.repository)?;
-    trash::operation(context.view(), context.visibility(), &repository, input.revision)
+    let mut operation = trash::operation(context.view(), context.visibility(), &repository, input.revision)?;
+    trash::mention_backups(context.services(), &mut operation).await;
+    Ok(operation)
 }
 
 #[boxed]
