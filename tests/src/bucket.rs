@@ -198,6 +198,11 @@ impl MinioServer {
         ]
     }
 
+    /// The server as an alias of MinIO's client `mc`.
+    pub fn url_with_credentials(&self) -> String {
+        format!("http://{USER}:{SECRET}@{}", self.address)
+    }
+
     /// The parameters of Distribution's `s3` storage driver for `bucket`.
     pub fn distribution_driver(&self, bucket: &str) -> serde_json::Value {
         serde_json::json!({

@@ -3,6 +3,7 @@
 //! Requests are signed, so headers and bodies pass unchanged unless a fault alters them. Bodies are streamed. Several
 //! faults can be active at once, and a request gets the first one that applies.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -183,6 +184,7 @@ struct Shared {
     delayed_deletions: Mutex<Vec<Request<Full<Bytes>>>>,
     requests: AtomicU64,
     lists: AtomicU64,
+    listed_prefixes: Mutex<BTreeSet<String>>,
     faulted: AtomicU64,
     downloaded_bytes: AtomicU64,
 }
@@ -206,6 +208,7 @@ impl Proxy {
             delayed_deletions: Mutex::default(),
             requests: AtomicU64::new(0),
             lists: AtomicU64::new(0),
+            listed_prefixes: Mutex::default(),
             faulted: AtomicU64::new(0),
             downloaded_bytes: AtomicU64::new(0),
         });
@@ -267,6 +270,11 @@ impl Proxy {
         ProxyStats { requests: count(requests), lists: count(lists), faulted: count(faulted) }
     }
 
+    /// The prefixes of all listings of objects.
+    pub fn listed_prefixes(&self) -> BTreeSet<String> {
+        lock(&self.shared.listed_prefixes).clone()
+    }
+
     /// The total length of the objects and ranges that were requested, except those of capability probes.
     pub fn downloaded_bytes(&self) -> u64 {
         self.shared.downloaded_bytes.load(Ordering::Relaxed)
@@ -318,6 +326,11 @@ impl Shared {
 
     async fn handle(self: Arc<Shared>, request: Request<Incoming>) -> Result<ProxyResponse, io::Error> {
         let operation = S3Operation::from_request(request.method(), request.uri());
+        if operation == S3Operation::List {
+            let query = serde_urlencoded::from_str(request.uri().query().unwrap_or_default());
+            let mut query: BTreeMap<String, String> = query.unwrap_or_default();
+            lock(&self.listed_prefixes).insert(query.remove("prefix").unwrap_or_default());
+        }
         let (hold, path) = (self.hold.borrow().clone(), request.uri().path());
         if let Some((HoldRule { operation: held, key, should_execute }, _)) = hold
             && held == operation

@@ -1,6 +1,6 @@
 //! Measures how the size of a registry affects pushes, restarts, listings and everything that scans the metadata.
 
-mod fill;
+pub(crate) mod fill;
 mod kept;
 mod restarts;
 mod scans;

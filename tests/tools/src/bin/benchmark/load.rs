@@ -39,9 +39,13 @@ pub(crate) struct Sample {
 
 /// Returns one sample, or two for `manifests`: the PUTs and the GETs.
 pub(crate) async fn run(options: &Options, target: &Target, arguments: &str) -> Result<Vec<Sample>, String> {
+    run_for(options.scaled(TIME_LIMIT), target, arguments).await
+}
+
+pub(crate) async fn run_for(time_limit: Duration, target: &Target, arguments: &str) -> Result<Vec<Sample>, String> {
     let mut cli = Command::from(tests::binaries::cli());
     cli.arg("bench").args(arguments.split(' ')).args([&target.url, "--no-machine", "--json"]);
-    cli.arg(format!("--time-limit={}ms", options.scaled(TIME_LIMIT).as_millis()));
+    cli.arg(format!("--time-limit={}ms", time_limit.as_millis()));
     cli.args(target.pids.iter().map(|pid| format!("--server-pid={pid}")));
     if let Some(certificate) = &target.certificate {
         cli.arg("--ca-file").arg(certificate);

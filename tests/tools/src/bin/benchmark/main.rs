@@ -10,6 +10,7 @@
 //! scan_find                       the section on searches by advisory and package
 //! large_blobs                     the section on layers of gigabytes
 //! unreliable_bucket               the section on a bucket that throttles and loses requests
+//! backups                         the section on scheduled backups
 //! large_registry                  the section on the size of a registry
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
@@ -17,6 +18,7 @@
 //! options, report                 the command line; statistics and Markdown
 //! ```
 
+mod backups;
 mod cache;
 mod console;
 mod edge;
@@ -110,6 +112,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if has(Section::UnreliableBucket) {
         unreliable_bucket::measure(options).await?;
+    }
+    if has(Section::Backups) {
+        backups::measure(options).await?;
     }
     if has(Section::Edge) {
         edge::measure(options).await?;

@@ -41,6 +41,8 @@ pub(crate) enum Section {
     LargeBlobs,
     /// Pushes and pulls while a bucket throttles 10% of its requests and never answers 1%. Always one round
     UnreliableBucket,
+    /// Scheduled backups into MinIO, beside its client mc. Needs 15 GiB of disk space
+    Backups,
 }
 
 /// A case of the large-blobs section.
@@ -118,7 +120,7 @@ pub(crate) struct Options {
     /// Repositories in the console section, from 1000 to 1000000. Default: 100000, or 1000 with --quick
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1000..=1_000_000))]
     repositories: Option<u64>,
-    /// Images in the large-registry section, from 100 to 100000000. Default: 30000, or 1000 with --quick
+    /// Images in large-registry and backups, from 100 to 100000000. Default: 30000, or 1000 with --quick
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(100..=100_000_000))]
     images: Option<u64>,
     /// Images in each repository of the large-registry section
@@ -135,7 +137,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[arg(default_values = ["last-byte-disks", "last-byte-buckets", "bucket", "one-node"])]
     pub(crate) cases: Vec<Case>,
-    /// The sizes in the large-blobs section, separated by commas. Default: those of each case, or 64MiB with --quick
+    /// The sizes in the large-blobs section, separated by commas. Default: those of each case, or 64MiB with --quick.
+    /// The backups section uses the first
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = blob_size)]
     pub(crate) blob_sizes: Vec<u64>,
     /// The situations of the rollout section, separated by commas

@@ -30,9 +30,9 @@ static LAYER_LIST: LazyLock<String> = LazyLock::new(|| {
 });
 
 #[derive(Clone, Copy)]
-pub(super) struct Shape {
-    pub(super) images: u64,
-    pub(super) per_repository: u64,
+pub(crate) struct Shape {
+    pub(crate) images: u64,
+    pub(crate) per_repository: u64,
 }
 
 impl Shape {
@@ -128,7 +128,7 @@ async fn for_each_number(count: u64, step: impl AsyncFn(u64) -> Result<(), Strin
 }
 
 /// Returns the pushes per second in the first and in the last tenth.
-pub(super) async fn registry(client: &Client, shape: Shape) -> Result<[f64; 2], String> {
+pub(crate) async fn registry(client: &Client, shape: Shape) -> Result<[f64; 2], String> {
     for (number, digest) in (0..LAYERS).zip(LAYER_DIGESTS.iter()) {
         wait::try_until(WAIT_TIMEOUT, || upload(client, STEADY, digest, layer(number))).await?;
     }
