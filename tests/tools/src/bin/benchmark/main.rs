@@ -72,13 +72,7 @@ async fn run(options: &Options) -> Result<(), String> {
         None => tools::build_longshore().await?,
     };
     tests::binaries::use_programs_in(&programs);
-    println!("## Setup\n\n- {}\n- {}", describe_machine(), node_version(&programs).await?);
-    if let Some(baseline) = &options.baseline {
-        println!("- Baseline: {}", node_version(baseline).await?);
-    }
-    if options.quick {
-        println!("- **Quick run:** the samples are too small to rely on");
-    }
+    print_setup(options, &programs).await?;
     let has = |section| options.sections.contains(&section);
     let mut tables = vec![(Section::Tls, Security::Tls), (Section::Plain, Security::Plain)];
     tables.retain(|(section, _)| has(Section::OneRegion) || has(*section));
@@ -136,6 +130,17 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if let Some(subjects) = subjects {
         rollout::measure(options, &subjects).await?;
+    }
+    Ok(())
+}
+
+async fn print_setup(options: &Options, programs: &Path) -> Result<(), String> {
+    println!("## Setup\n\n- {}\n- {}", describe_machine(), node_version(programs).await?);
+    if let Some(baseline) = &options.baseline {
+        println!("- Baseline: {}", node_version(baseline).await?);
+    }
+    if options.quick {
+        println!("- **Quick run:** the samples are too small to rely on");
     }
     Ok(())
 }
