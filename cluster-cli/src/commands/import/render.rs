@@ -101,7 +101,7 @@ pub(super) fn changed_tags(restore: &PlannedRestore) -> String {
     let line =
         |RestoredTag { image, current_digest, backup_digest }: &RestoredTag| match (current_digest, backup_digest) {
             (current, _) if current.is_empty() => format!("  restore  {image}\n"),
-            (_, backup) if backup.is_empty() => format!("  keep     {image}, which is newer than the backup\n"),
+            (_, backup) if backup.is_empty() => format!("  keep     {image}, which was created later\n"),
             (current, backup) => format!("  move     {image} from {current:.19} back to {backup:.19}\n"),
         };
     let total = restore.restored_tags + restore.moved_tags + restore.later_tags;

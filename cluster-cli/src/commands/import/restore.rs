@@ -30,7 +30,7 @@ pub(crate) struct Restore {
     /// Namespace or repository to restore. Use / for all repositories
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
-    /// Use the last backup up to this UTC time, or of at least this age. Default: the newest backup
+    /// UTC time to return to, or an age such as 3h. Default: the time of the newest backup
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<String>,
     /// Show which tags would return or move, and change nothing

@@ -41,8 +41,8 @@ pub(crate) fn is_storage(location: &str) -> bool {
 impl Services {
     pub(crate) async fn open(&self, job: &Job) -> Result<Arc<dyn Source>, Failure> {
         let (remote, options) = (&job.row.remote, &job.settings.options);
-        if let Some(backup) = self.sources.open_backup(self.reads.identity().cluster, &remote.url).await? {
-            return Ok(backup);
+        if let Some(backup) = self.sources.open_backup(&self.reads, &remote.url).await? {
+            return Ok(Arc::new(backup));
         }
         if is_storage(&remote.url) {
             let default_repository = options.repositories.first().unwrap_or(&job.row.name);

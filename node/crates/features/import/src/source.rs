@@ -6,8 +6,6 @@ pub(crate) mod remote;
 pub(crate) mod series;
 pub mod storage;
 
-use std::sync::Arc;
-
 use archive::provenance::Provenance;
 use bytes::Bytes;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
@@ -16,7 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use upstream::{HistoryCheck, HistoryMark};
 
-use self::storage::LoadedBackup;
+use self::storage::BackupSource;
 use crate::failure::Failure;
 
 /// Maximum repositories in a source.
@@ -84,7 +82,7 @@ pub trait Source: Send + Sync {
     }
 
     /// Set if the source is a backup of this cluster.
-    fn backup(&self) -> Option<&Arc<LoadedBackup>> {
+    fn backup(&self) -> Option<&BackupSource> {
         None
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use domain::{Digest, RepositoryName, Tag};
+use domain::{Digest, Tag};
 use proto::admin::{PlannedRestore, RestoredTag};
 use state::View;
 use state::view::Error;
 
 use crate::job::Job;
 use crate::source::ENTRIES_MAX;
-use crate::source::storage::{LoadedBackup, stored_repositories};
+use crate::source::storage::{BackupSource, stored_repositories};
 
 /// Tags of each kind that a plan names.
 const LISTED_MAX: u64 = 100;
@@ -28,13 +28,8 @@ fn record(plan: &mut PlannedRestore, image: String, current: Option<&Digest>, ba
     }
 }
 
-fn selected_tags(view: &View, job: &Job, repository: &RepositoryName) -> Result<BTreeMap<Tag, Digest>, Error> {
-    let tags = view.tags(repository, None, ENTRIES_MAX)?.into_iter().map(|(tag, row)| (tag, row.digest));
-    Ok(tags.filter(|(tag, _)| job.settings.options.selects_tag(tag.as_str())).collect())
-}
-
 /// Blocks.
-pub(super) fn compare(current: &View, backup: &LoadedBackup, job: &Job) -> Result<PlannedRestore, Error> {
+pub(super) fn compare(current: &View, backup: &BackupSource, job: &Job) -> Result<PlannedRestore, Error> {
     let earlier = backup.view()?;
     let names = &job.row.names;
     let mut sources = BTreeMap::new();
@@ -44,11 +39,14 @@ pub(super) fn compare(current: &View, backup: &LoadedBackup, job: &Job) -> Resul
     for source in stored_repositories(&earlier, "")? {
         sources.extend(names.to_local(source.as_str()).map(|target| (target, source)));
     }
-    let mut plan = PlannedRestore { backup: backup.location.clone(), taken_ms: backup.taken_ms, ..Default::default() };
+    let mut plan =
+        PlannedRestore { backup: job.row.remote.url.clone(), taken_ms: backup.taken_ms(), ..Default::default() };
     for (target, source) in sources.iter().filter(|(_, source)| job.selects(source)) {
-        let now = selected_tags(current, job, target)?;
-        let then = selected_tags(&earlier, job, source)?;
-        for tag in now.keys().chain(then.keys()).collect::<BTreeSet<_>>() {
+        let now = current.tags(target, None, ENTRIES_MAX)?.into_iter().map(|(tag, row)| (tag, row.digest));
+        let now: BTreeMap<Tag, Digest> = now.collect();
+        let then = backup.list_tags(source)?;
+        let selected = now.keys().chain(then.keys()).filter(|tag| job.settings.options.selects_tag(tag.as_str()));
+        for tag in selected.collect::<BTreeSet<_>>() {
             record(&mut plan, format!("{target}:{tag}"), now.get(tag), then.get(tag));
         }
     }

@@ -147,9 +147,8 @@ impl Handle {
 
     /// `None` unless the source is a backup.
     async fn plan_restore(&self, job: &Job) -> Result<Option<PlannedRestore>, OperationError> {
-        let cluster = self.services.reads.identity().cluster;
-        let source = self.services.sources.open_backup(cluster, &job.row.remote.url).await.map_err(unusable)?;
-        let Some(backup) = source.and_then(|source| source.backup().cloned()) else { return Ok(None) };
+        let source = self.services.sources.open_backup(&self.services.reads, &job.row.remote.url).await;
+        let Some(backup) = source.map_err(unusable)? else { return Ok(None) };
         let job = job.clone();
         Ok(Some(self.services.scan(move |view| compare(view, &backup, &job)).await?))
     }

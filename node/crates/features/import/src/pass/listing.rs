@@ -112,7 +112,7 @@ impl Pass {
     fn check_restorable(&self, backup: &str, names: &BTreeMap<RepositoryName, RepositoryName>) -> Result<(), Failure> {
         if names.is_empty() {
             return Err(Failure::Permanent(format!(
-                "{backup} has no such repository; check the name, or choose a time at which it existed"
+                "{backup} has no such repository; check the name, or choose an earlier time with --at"
             )));
         }
         let view = self.view()?;

@@ -22,7 +22,7 @@ mod saved;
 mod unlisted;
 mod unpacked;
 
-pub use backup_source::LoadedBackup;
+pub use backup_source::BackupSource;
 pub(crate) use backup_source::stored_repositories;
 pub(crate) use backups::REQUEST_PREFIX as BACKUP_PREFIX;
 pub use permitted::NodeSources;

@@ -1,7 +1,8 @@
 //! Finds and loads the backups of this cluster at the node's own backup destination.
 //!
-//! A request names a backup as `backup:TIME`. The job stores `DESTINATION#FILE` instead, so that every pass reads the
-//! same one. A loaded backup is kept for a short time, because the dry run, the start and the pass all open it.
+//! A request names a backup as `backup:TIME`. The job stores `DESTINATION#FILE@MILLISECONDS` instead, so that every
+//! pass reads the same one. A loaded backup is kept for a short time, because the dry run, the start and the pass all
+//! open it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -51,10 +52,11 @@ impl Backups {
         Backups { scratch, destination: Mutex::default(), entries: Mutex::default() }
     }
 
-    /// The file that a job's source names, if that is a backup at this node's destination.
-    pub(super) fn file_of(&self, source: &str) -> Option<String> {
+    /// The file and the time that a job's source names, if that is a backup at this node's destination.
+    pub(super) fn parse(&self, source: &str) -> Option<(String, u64)> {
         let destination = self.destination.lock().as_ref()?.to_string();
-        Some(source.strip_prefix(&destination)?.strip_prefix('#')?.to_owned())
+        let (file, at_ms) = source.strip_prefix(&destination)?.strip_prefix('#')?.rsplit_once('@')?;
+        Some((file.to_owned(), at_ms.parse().ok()?))
     }
 
     fn list(&self, cluster: ClusterId) -> Result<(Location, Destination, Vec<StoredBackup>), Failure> {
@@ -67,15 +69,16 @@ impl Backups {
         Ok((location, destination, backups))
     }
 
-    /// Loads the newest intact backup that is not later than `time`. An empty time means now.
-    pub(super) fn choose(&self, cluster: ClusterId, time: &str) -> Result<Arc<LoadedBackup>, Failure> {
+    /// The source for the newest intact backup that is not later than `time`. An empty time means that of the newest.
+    pub(super) fn choose(&self, cluster: ClusterId, time: &str) -> Result<String, Failure> {
         let at_ms = (!time.is_empty()).then(|| parse_past_time(time, clock::wall_ms())).transpose();
         let at_ms = at_ms.map_err(|expected| Failure::Permanent(format!("the time is invalid: {expected}")))?;
         let (location, destination, backups) = self.list(cluster)?;
         for backup in backups.iter().rev().filter(|backup| backup.is_taken_by(at_ms)) {
             match self.load(&location, &destination, backup) {
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) => {}
-                loaded => return loaded.map_err(|error| failed(&location, &error)),
+                Err(error) => return Err(failed(&location, &error)),
+                Ok(loaded) => return Ok(format!("{}@{}", loaded.location, at_ms.unwrap_or(loaded.taken_ms))),
             }
         }
         let oldest =

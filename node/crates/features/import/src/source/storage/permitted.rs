@@ -151,19 +151,21 @@ impl NodeSources {
         let backups = self.backups.clone();
         let time = time.to_owned();
         let chosen = blocking(OPEN_TIMEOUT, move || Ok(backups.choose(cluster, &time))).await;
-        Ok(chosen.map_err(|error| describe("the backups", &error))??.location.clone())
+        chosen.map_err(|error| describe("the backups", &error))?
     }
 
     /// `None` unless `location` is a backup at this node's destination.
     pub(crate) async fn open_backup(
         &self,
-        cluster: ClusterId,
+        reads: &consensus::Reads,
         location: &str,
-    ) -> Result<Option<Arc<dyn Source>>, Failure> {
-        let Some(file) = self.backups.file_of(location) else { return Ok(None) };
+    ) -> Result<Option<BackupSource>, Failure> {
+        let Some((file, at_ms)) = self.backups.parse(location) else { return Ok(None) };
         let backups = self.backups.clone();
+        let cluster = reads.identity().cluster;
         let loaded = blocking(OPEN_TIMEOUT, move || Ok(backups.open(cluster, &file))).await;
-        Ok(Some(Arc::new(BackupSource(loaded.map_err(|error| describe(location, &error))??))))
+        let loaded = loaded.map_err(|error| describe(location, &error))??;
+        Ok(Some(BackupSource { loaded, at_ms, reads: reads.clone() }))
     }
 
     /// Compares names only. [`NodeSources::open`] also resolves symbolic links.
@@ -171,7 +173,7 @@ impl NodeSources {
         let permitted = self.permitted.lock();
         permitted.bucket(location).is_some()
             || permitted.has_directory(location)
-            || self.backups.file_of(location).is_some()
+            || self.backups.parse(location).is_some()
     }
 
     /// `default_repository` receives the entries of a layout that name no repository.
