@@ -63,6 +63,18 @@ impl Failure {
     }
 }
 
+impl From<setup::Error> for Failure {
+    fn from(setup::Error { kind, message, details, hint }: setup::Error) -> Failure {
+        let exit = match kind {
+            setup::ErrorKind::Failed => Exit::Failed,
+            setup::ErrorKind::Usage => Exit::Usage,
+            setup::ErrorKind::Unavailable => Exit::Unavailable,
+            setup::ErrorKind::Refused => Exit::Refused,
+        };
+        Failure { message, details, hint, exit }
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Indent continuation lines, so that quoted text cannot imitate the CLI's own output.

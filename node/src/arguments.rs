@@ -1,5 +1,6 @@
 //! The command line of `longshore-node`.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -26,6 +27,14 @@ A new node waits for `cluster-cli init` or `cluster-cli join`, unless bootstrap.
 
 Exit codes: 0 success or clean shutdown, 1 failure, 2 usage error, 64 invalid configuration (nothing was started),
 75 a subsystem failed at runtime (restart the node)";
+
+const RESTORE_HELP: &str = "\
+Examples:
+  longshore-node restore --from s3://backups/longshore --region paris --key-file backup.key
+  longshore-node restore --from /mnt/backups --region paris --key-file backup.key --at 3h --drill
+
+On an empty machine, run it as root. It then writes /etc/longshore/node.toml with the cluster's name, TLS and DNS, and
+starts the service. With --config, it uses that file, or writes it if it does not exist, and you start the node.";
 
 const _: () = assert!(version::FORMAT_LEVEL == state::FORMAT_LEVEL, "update version::FORMAT_LEVEL");
 
@@ -102,6 +111,7 @@ pub enum NodeCommand {
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Restore the cluster from a backup, with this node as its first member
+    #[command(after_help = RESTORE_HELP)]
     Restore(RestoreOptions),
     /// Discard the identity, Raft log and metadata of a stopped node, so that it can rejoin with its existing blobs
     Reset {
@@ -153,6 +163,15 @@ pub struct RestoreOptions {
     /// Make a copy for practice, which only reads the backup, contacts nothing else, and which no node can join
     #[arg(long)]
     pub drill: bool,
+    /// Address of this machine on which the node listens, for a new configuration file. Default: its only address
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
+    /// Address at which clients and other regions reach this machine, if it is behind NAT
+    #[arg(long, value_name = "IP")]
+    pub public_address: Option<IpAddr>,
+    /// Any other key for a new configuration file, such as backup.bucket_endpoint=URL (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setup::setting)]
+    pub settings: Vec<(String, toml::Value)>,
     #[command(flatten)]
     pub keys: BackupKeys,
     #[command(flatten)]

@@ -6,7 +6,9 @@ use clap::CommandFactory as _;
 use consensus::{SealKeys, bootstrap};
 use domain::Revision;
 
-use crate::arguments::{Arguments, BackupCommand, ConfigCommand, ConfigFile, NodeCommand, StoreCommand};
+use crate::arguments::{
+    Arguments, BackupCommand, ConfigCommand, ConfigFile, NodeCommand, RestoreOptions, StoreCommand,
+};
 use crate::config::{self, Config, LoadMode, Source};
 use crate::output::{CommandResult, confirm, fail, print};
 use crate::server::consensus_config;
@@ -58,11 +60,7 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             print(&recover::reset(&config, installed::is_service(&file.source_or_installed()))?);
         }
         NodeCommand::Backup(command) => run_backup(command)?,
-        NodeCommand::Restore(options) => {
-            // Only root may be able to read the key, so this comes before the privileges are dropped.
-            let key = recover::Key::read(&options.keys)?;
-            print(&recover::restore(load_as_caller(&options.file)?, &options, key)?);
-        }
+        NodeCommand::Restore(options) => restore(&options)?,
         NodeCommand::Log { file, from } => {
             log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))
                 .map_err(|reason| fail(reason, "stop the node first, and pass its configuration with --config"))?;
@@ -81,6 +79,23 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             })?,
     }
     Ok(())
+}
+
+fn restore(options: &RestoreOptions) -> CommandResult {
+    // Only root may be able to read the key.
+    let key = recover::Key::read(&options.keys)?;
+    let machine = recover::machine::prepare(options, &key)?;
+    let source = options.file.source_or_installed();
+    let restore = || recover::restore(load_config(&source, LoadMode::Start)?, options, key);
+    let restored = if machine.is_some() && installed::is_installed(&source) {
+        installed::as_owner(&load_config(&source, LoadMode::Parse)?, restore)?
+    } else {
+        restore()?
+    };
+    print(&restored.summary);
+    let started = recover::machine::start(machine.as_ref(), restored.reads_bucket);
+    print(&(started.clone().unwrap_or_default() + &restored.steps));
+    started.map(drop)
 }
 
 /// Loads the configuration of a command that uses the node's files.

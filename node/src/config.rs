@@ -116,6 +116,12 @@ impl Config {
         Ok(loaded)
     }
 
+    /// The configuration that `source` would give with this text in its file.
+    pub(crate) fn from_text(source: &Source, text: &str) -> Result<Config, ConfigErrors> {
+        let loaded = Config::parse("the new file", text, &source::environment(), source.allow_unknown, false)?;
+        Ok(loaded.config)
+    }
+
     /// Parses TOML text and environment variables. `with_disk` also checks that the directories are writable.
     pub fn parse(
         file: &str,

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use domain::text::shell_word;
-use nix::unistd::{Gid, Uid, setgid, setuid};
+use nix::unistd::{Gid, Uid, setegid, seteuid, setgid, setuid};
 
 use crate::config::{Config, INSTALLED_FILE, Source};
 use crate::output::{CommandResult, fail};
@@ -38,4 +38,18 @@ pub(crate) fn drop_privileges(config: &Config) -> CommandResult {
     } else {
         Err(fail(format!("{} belongs to another user", data.display()), "run this command with sudo"))
     }
+}
+
+/// Like [`drop_privileges`], but root gets its privileges back afterwards, to start the service.
+pub(crate) fn as_owner<T>(config: &Config, work: impl FnOnce() -> CommandResult<T>) -> CommandResult<T> {
+    let data = &config.storage.data;
+    let Some(owner) = std::fs::metadata(data).ok().filter(|_| Uid::effective().is_root()) else {
+        return drop_privileges(config).and_then(|()| work());
+    };
+    let failed = |error| fail(format!("cannot act as the owner of {}: {error}", data.display()), "");
+    let group = Gid::effective();
+    setegid(Gid::from_raw(owner.gid())).and_then(|()| seteuid(Uid::from_raw(owner.uid()))).map_err(failed)?;
+    let result = work();
+    seteuid(Uid::from_raw(0)).and_then(|()| setegid(group)).map_err(failed)?;
+    result
 }

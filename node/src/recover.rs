@@ -2,16 +2,18 @@
 
 mod choose;
 mod keys;
+pub(crate) mod machine;
 mod running_nodes;
 
 use std::collections::BTreeSet;
 
 use admin::registries::remotes::report::describe_pause;
 use admin::secrets::{self, SealedSecret};
+use backup::Location;
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};
 use domain::Role;
-use domain::text::shell_word;
+use domain::text::{escape_lines, shell_word};
 use state::rows::RemoteKind;
 use state::{Batch, View};
 
@@ -24,6 +26,12 @@ use crate::rejoin::member_options;
 use crate::server::{consensus_config, format_store, socket_path};
 use crate::service_checks::former_nodes;
 use crate::{restore_source, seal};
+
+const REVOCATIONS_WARNING: &str = "warning: revocations since the backup are undone. Removed users, robots, operators \
+     and grants are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
+     `cluster-cli operator list`.\n";
+const DRILL_NOTE: &str = "this is a drill: the node contacts nothing outside but its backup, keeps blobs only in \
+     storage.data, and takes no backups. No region can join it.\n";
 
 /// What the operator has to know about the recovered state.
 #[derive(Default)]
@@ -77,10 +85,19 @@ pub(crate) fn recover(config: &Config) -> CommandResult<String> {
         findings.prepare(config, view, batch)
     });
     let recovered = recovered.map_err(|error| fail(error, hint))?;
-    Ok(summary("recovered", &recovered, &findings) + &next_steps(&recovered, &findings, config))
+    Ok(summary("recovered", &recovered, &findings)
+        + "next: start this node.\n"
+        + &next_steps(&recovered, &findings, config))
 }
 
-pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key) -> CommandResult<String> {
+pub(crate) struct Restored {
+    pub(crate) summary: String,
+    /// What is left to do once the node runs.
+    pub(crate) steps: String,
+    pub(crate) reads_bucket: bool,
+}
+
+pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key) -> CommandResult<Restored> {
     let is_drill = options.drill;
     // A drill forgets the configured destination.
     let origin = options.backup.is_none().then(|| Origin::parse(&config, options.from.as_deref())).transpose()?;
@@ -96,7 +113,11 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
         return Err(fail(message, "delete that directory before a real restore, or add --drill"));
     }
     let config = &config;
-    let chosen = origin.as_ref().map(|origin| choose(config, origin, options.at, &key)).transpose()?;
+    let warn = |line: String| eprintln!("{}", escape_lines(&line));
+    let chosen = origin.as_ref().map(|origin| choose(&config.storage.data, origin, options.at, &key, warn));
+    let chosen = chosen.transpose()?;
+    // A drill writes nothing to the destination.
+    let pinned = chosen.as_ref().filter(|_| !is_drill).map(|chosen| chosen.file.as_str());
     let location = origin.as_ref().map(|origin| &origin.location);
     let backup = chosen.as_ref().map(|chosen| &chosen.download.0).or(options.backup.as_ref());
     let has_blobs = chosen.as_ref().is_some_and(|chosen| chosen.has_blobs);
@@ -110,27 +131,24 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
         format_store(config),
         |sealed| key.open(sealed),
         &mut |view, batch| {
-            restore_source::record(config, location)?;
+            restore_source::record(config, location, pinned)?;
             findings.prepare(config, view, batch)
         },
     );
     let restored = restored.map_err(|error| fail(&error, &restore_hint(&error, is_drill)))?;
     let summary =
         chosen.map(|chosen| chosen.description).unwrap_or_default() + &summary("restored", &restored, &findings);
+    let reads_bucket = matches!(location, Some(Location::Bucket(_)));
     if is_drill {
-        return Ok(summary + &drill_steps(config));
+        return Ok(Restored { summary: summary + DRILL_NOTE, steps: drill_steps(config), reads_bucket });
     }
-    let mut text = summary
-        + "warning: revocations since the backup are undone. Removed users, robots, operators and grants \
-           are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
-           `cluster-cli operator list`.\n"
-        + &next_steps(&restored, &findings, config);
+    let mut steps = next_steps(&restored, &findings, config);
     if restored.has_certificates && !restored.has_lost_keys {
-        text += "Operators stay logged in, unless the keys were rotated after the backup. Every `leave`, \
-                 `join --replace` and `recover` rotates them. If `cluster-cli` says that you are not logged in:\n";
-        text += &login_steps(&findings, config);
+        steps += "Operators stay logged in, unless the keys were rotated after the backup. Every `leave`, \
+                  `join --replace` and `recover` rotates them. If `cluster-cli` says that you are not logged in:\n";
+        steps += &login_steps(&findings, config);
     }
-    Ok(text)
+    Ok(Restored { summary: summary + REVOCATIONS_WARNING, steps, reads_bucket })
 }
 
 fn restore_hint(error: &bootstrap::Error, is_drill: bool) -> String {
@@ -227,10 +245,9 @@ fn summary(outcome: &str, recovered: &RecoveryReport, findings: &Findings) -> St
 fn drill_steps(config: &Config) -> String {
     let local = shell_word(&format!("unix:{}", socket(config)));
     format!(
-        "this is a drill: the node contacts nothing outside but its backup, keeps blobs only in storage.data, and \
-         takes no backups. No region can join it.\n\
-         next: start this node, and always pass its socket, because the saved endpoints lead to the real cluster:\n{}\
+        "Pull from {}. Always pass the node's socket, because the saved endpoints lead to the real cluster:\n{}\
          To end the drill, stop the node and delete {}.\n",
+        config.public_url(),
         step(&format!("cluster-cli status --endpoint {local}"), "here"),
         config.storage.data.display()
     )
@@ -238,14 +255,18 @@ fn drill_steps(config: &Config) -> String {
 
 fn next_steps(recovered: &RecoveryReport, findings: &Findings, config: &Config) -> String {
     let (peer, local) = (config.peer_address(), shell_word(&format!("unix:{}", socket(config))));
-    let mut text = "next: start this node.\n".to_owned();
+    let mut text = String::new();
     if recovered.has_lost_keys {
         text += "Log in again:\n";
         text += &login_steps(findings, config);
     }
     if !recovered.others.is_empty() {
         text += "Stop each other node, run `longshore-node reset --yes` with its configuration if it still \
-                 has metadata, and start it. Then rejoin it:\n";
+                 has metadata, and start it. ";
+        if config.http.cluster_certificate {
+            text += "On a new machine, only run `join`, with sudo and without --node. ";
+        }
+        text += "To rejoin:\n";
     }
     for (row, address) in &recovered.others {
         let region = &row.region_name;

@@ -17,6 +17,8 @@ const MARKER_FILE: &str = "restore-source";
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Marker {
+    /// The backup that the node keeps from being pruned.
+    pinned: Option<String>,
     directory: Option<PathBuf>,
     bucket: String,
     endpoint: Option<String>,
@@ -34,6 +36,7 @@ impl Marker {
         Ok(match location.clone() {
             Location::Directory(path) => Marker { directory: Some(absolute(path)?), ..Marker::default() },
             Location::Bucket(bucket) => Marker {
+                pinned: None,
                 directory: None,
                 bucket: bucket.url,
                 endpoint: bucket.endpoint,
@@ -78,10 +81,13 @@ fn marker_path(data: &Path) -> PathBuf {
 }
 
 /// `None` forgets the destination of an earlier restore.
-pub(crate) fn record(config: &Config, location: Option<&Location>) -> io::Result<()> {
+pub(crate) fn record(config: &Config, location: Option<&Location>, pinned: Option<&str>) -> io::Result<()> {
     let path = marker_path(&config.storage.data);
     match location {
-        Some(location) => atomic_file::write(&path, serde_json::to_vec_pretty(&Marker::of(location)?)?),
+        Some(location) => {
+            let marker = Marker { pinned: pinned.map(str::to_owned), ..Marker::of(location)? };
+            atomic_file::write(&path, serde_json::to_vec_pretty(&marker)?)
+        }
         None if path.exists() => fs::remove_file(path),
         None => Ok(()),
     }
@@ -97,9 +103,10 @@ pub(crate) fn open(config: &Config) -> Result<Option<(Arc<RestoreSource>, bool)>
     let marker: Marker = match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Ok(config.backup.location().map(|own| (Arc::new(RestoreSource::new(&own, None)), false)));
+            return Ok(config.backup.location().map(|own| (Arc::new(RestoreSource::new(&own, None, None)), false)));
         }
         Err(error) => return Err(unreadable(&error)),
     };
-    Ok(Some((Arc::new(RestoreSource::new(&marker.into_location(config), Some(path))), true)))
+    let pinned = marker.pinned.clone();
+    Ok(Some((Arc::new(RestoreSource::new(&marker.into_location(config), Some(path), pinned)), true)))
 }

@@ -9,6 +9,7 @@ use domain::{Coordinates, MemberName, Token};
 use health::cluster::member_options;
 use policy::RiskKind;
 use proto::admin::{JoinRequest, JoinResponse, Risk};
+use setup::SetupArgs;
 use tokio::net::UnixStream;
 
 use self::watch::watch_join;
@@ -20,7 +21,7 @@ use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
 use crate::commands::leave::rpc::preview_leave;
 use crate::commands::members::{NewMemberArgs, Scope};
-use crate::commands::setup::{SetupArgs, inherit, print_records, wait_for_records};
+use crate::commands::setup::{inherit, print_records, wait_for_records};
 use crate::commands::token::JoinToken;
 use crate::output::{errln, outln, units};
 use crate::value_parsers::{coordinates, host_port};

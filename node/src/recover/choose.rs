@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use backup::{Destination, Location, StoredBackup};
 use consensus::bootstrap;
+use domain::MemberName;
 use domain::calendar::format_utc;
-use domain::text::{escape_lines, shell_word};
+use domain::text::shell_word;
 use itertools::Itertools as _;
 
 use super::keys::Key;
@@ -19,8 +20,8 @@ use crate::restore_source::bucket_at;
 const DOWNLOAD_FILE: &str = "restoring.backup";
 /// Members can have different keys. But a key that opens only a much older backup is probably the wrong one.
 const KEY_FALLBACK_SECONDS_MAX: u64 = 24 * 3600;
-const ACCESS_HINT: &str = "check --from. A directory must be readable by the node's user, and a bucket is reached \
-     with the backup.bucket_* keys of the configuration";
+const ACCESS_HINT: &str = "check --from. A directory and its files must belong to the node's user. A bucket is \
+     reached with the backup.bucket_* keys of the configuration, which --set adds to a new one";
 
 /// A destination, and the backup in it that the operator has named, if any.
 pub(super) struct Origin {
@@ -95,6 +96,10 @@ impl Drop for Download {
 
 pub(super) struct Chosen {
     pub(super) download: Download,
+    /// Its name at the destination.
+    pub(super) file: String,
+    /// The members of its cluster that have stored blobs at the destination.
+    pub(super) writers: Vec<MemberName>,
     /// Names the backup, and says which blobs it lacks.
     pub(super) description: String,
     pub(super) has_blobs: bool,
@@ -108,12 +113,18 @@ fn download_to(path: &Path, destination: &Destination, backup: &StoredBackup) ->
 
 /// Skips a backup only if it is damaged, or the key opens one that is almost as new. Any other error ends the search,
 /// because an outage must not select older data.
-pub(super) fn choose(config: &Config, origin: &Origin, at_ms: Option<u64>, key: &Key) -> CommandResult<Chosen> {
+pub(super) fn choose(
+    data: &Path,
+    origin: &Origin,
+    at_ms: Option<u64>,
+    key: &Key,
+    warn: fn(String),
+) -> CommandResult<Chosen> {
+    let warn_skipped = |backup: &StoredBackup, why: &str| warn(format!("warning: skipped {}: {why}", backup.file));
     let failed = |error: io::Error| fail(origin.location.describe("read the backups in", &error), ACCESS_HINT);
     let destination = Destination::open(&origin.location).map_err(failed)?;
     let all = destination.backups().map_err(failed)?;
     let candidates = origin.candidates(&all, at_ms)?;
-    let data = &config.storage.data;
     fs::create_dir_all(data).map_err(|error| fail(format!("cannot create {}: {error}", data.display()), ""))?;
     let download = Download(data.join(DOWNLOAD_FILE));
     let mut refused: Option<(&StoredBackup, String)> = None;
@@ -136,7 +147,9 @@ pub(super) fn choose(config: &Config, origin: &Origin, at_ms: Option<u64>, key: 
             warn_skipped(newest, reason);
         }
         let description = describe(origin, &destination, backup, &candidates[position + 1..]);
-        return Ok(Chosen { download, description, has_blobs: backup.has_blobs() });
+        let file = backup.file.clone();
+        let writers = writers(&all, backup);
+        return Ok(Chosen { download, file, writers, description, has_blobs: backup.has_blobs() });
     }
     Err(match refused {
         Some((newest, reason)) => fail(
@@ -154,8 +167,10 @@ fn may_stand_in(older: &StoredBackup, newest: &StoredBackup, key: &Key) -> bool 
         && newest.unix_seconds.saturating_sub(older.unix_seconds) <= KEY_FALLBACK_SECONDS_MAX
 }
 
-fn warn_skipped(backup: &StoredBackup, reason: &str) {
-    eprintln!("{}", escape_lines(&format!("warning: skipped {}: {reason}", backup.file)));
+fn writers(all: &[StoredBackup], chosen: &StoredBackup) -> Vec<MemberName> {
+    let cluster = chosen.name.as_ref().map(|name| name.series.cluster);
+    let names = all.iter().filter(|backup| backup.has_blobs()).filter_map(|backup| backup.name.as_ref());
+    names.filter(|name| Some(name.series.cluster) == cluster).map(|name| name.series.member.clone()).collect()
 }
 
 fn describe(origin: &Origin, destination: &Destination, backup: &StoredBackup, older: &[&StoredBackup]) -> String {

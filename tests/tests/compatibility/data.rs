@@ -175,7 +175,16 @@ async fn backup_restores(commit: &str) {
     fs::create_dir(region.data()).expect("a writable directory");
     fs::rename(unpacked.path().join("dev/paris/blobs"), region.data().join("blobs")).expect("a blob store");
     let mut restore = Command::new(&binaries().node);
-    isolate(&mut restore).arg("restore").arg(unpacked.path().join("backup")).args(["--region", "paris", "--config"]);
+    isolate(&mut restore).arg("restore");
+    if commit == NEWEST {
+        // Its schedule wrote the same format, under a name like this one.
+        let name = format!("longshore-paris-20270101T000000Z-{}-0-000001.backup", "ab".repeat(16));
+        fs::rename(unpacked.path().join("backup"), unpacked.path().join(name)).expect("a backup");
+        restore.arg("--from").arg(unpacked.path());
+    } else {
+        restore.arg(unpacked.path().join("backup"));
+    }
+    restore.args(["--region", "paris", "--config"]);
     let output = restore.arg(region.data().with_file_name("node.toml")).output().expect("the node runs");
     assert!(output.status.success(), "{output:?}");
     region.login = release::login(unpacked.path());

@@ -45,6 +45,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
             "tests",
             "identity",
             "pull-log",
+            "setup",
             "node",
             "web",
         ],
@@ -52,7 +53,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("bcrypt", &["credentials"]),
     ("bytesize", &["domain"]),
     ("cargo_metadata", &["tests"]),
-    ("clap", &["node", "cluster-cli", "jepsen", "tests", "test-tools"]),
+    ("clap", &["setup", "node", "cluster-cli", "jepsen", "tests", "test-tools"]),
     ("clap_complete", &["node", "cluster-cli"]),
     ("clap_mangen", &["node", "cluster-cli"]),
     ("comfy-table", &["cluster-cli"]),
@@ -83,7 +84,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("maxminddb", &["dns"]),
     ("md-5", &["blobs"]),
     ("mimalloc", &["allocator"]),
-    ("nix", &["cluster-cli", "node"]),
+    ("nix", &["setup", "node"]),
     ("object_store", &["blobs"]),
     ("openraft", &["consensus"]),
     ("opentelemetry", &["runtime", "node"]),
@@ -103,6 +104,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     (
         "ring",
         &[
+            "setup",
             "signatures",
             "upstream",
             "archive",
@@ -136,7 +138,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("tar", &["archive", "cluster-cli", "tests"]),
     ("thread-priority", &["platform"]),
     ("tokio-rustls", &["tls"]),
-    ("toml", &["cluster-cli", "node", "tests"]),
+    ("toml", &["setup", "cluster-cli", "node", "tests"]),
     (
         "tonic",
         &["proto", "consensus", "link", "replication", "registry", "cache", "node", "cluster-cli", "tests", "admin"],

@@ -8,10 +8,10 @@ use proto::admin::set_cert_request::Source;
 use proto::admin::set_dns_request::Change;
 use proto::admin::{GivenCert, SetCertRequest, SetPrincipalRequest};
 use serde_json::json;
+use setup::config::{HTTPS_PORT, NodeConfig, Service};
+use setup::{Machine, SetupArgs};
 
-use super::config::{HTTPS_PORT, NodeConfig, Service};
-use super::machine::Machine;
-use super::{POLL_INTERVAL, POLLS_MAX, SetupArgs, install, plan, print_records, wait_for_records};
+use super::{POLL_INTERVAL, POLLS_MAX, install, print_records, wait_for_records};
 use crate::client::node_status;
 use crate::cluster::{Node, short_cluster_id};
 use crate::commands::access::permissions::Permissions;
@@ -92,7 +92,7 @@ impl FirstMachine {
             }
         }
         let machine = Machine::inspect(&self.machine)?;
-        let config = install(&machine, &self.machine, &plan(&machine, &self.machine, &service, region)?).await?;
+        let config = install(&machine, &self.machine, &machine.plan(&self.machine, &service, region)?).await?;
         Ok(Some(Started { machine, config, name: service.name, certificate }))
     }
 }

@@ -2,11 +2,11 @@
 
 use domain::Token;
 use proto::admin::{ProbeJoinRequest, ProbeJoinResponse};
+use setup::config::{HEADER, HTTPS_PORT, NodeConfig, PACKAGED, Service};
+use setup::{Machine, SetupArgs, address};
 use tls::{Key, PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
 
-use super::config::{HEADER, HTTPS_PORT, NodeConfig, PACKAGED, Service};
-use super::machine::Machine;
-use super::{SetupArgs, address, install, plan};
+use super::install;
 use crate::client::connect::{ConnectError, connect_mtls, tcp_endpoint};
 use crate::client::{endpoint_failure, membership};
 use crate::output::{errln, outln};
@@ -61,7 +61,7 @@ pub(in crate::commands) async fn start(
                         service.serves_dns &=
                             !dns_check::is_private(address::choose(&address::interfaces()?, args.address, None)?);
                     }
-                    plan(&machine, args, &service, region)?
+                    machine.plan(args, &service, region)?
                 }
                 (Err(_), Some(interrupted)) => interrupted,
                 (Err(failure), None) => return Err(failure),

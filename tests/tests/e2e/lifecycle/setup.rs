@@ -1,4 +1,4 @@
-//! `init` and `join` set machines up. `tests/dns/journey` does the same with systemd, ACME and Docker.
+//! `init`, `join` and `restore` set machines up. `tests/dns/journey` does the same with systemd, ACME and Docker.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -39,8 +39,12 @@ impl Machine {
     /// Returns all that the command printed.
     fn run(&self, line: &str, code: i32) -> String {
         let mut command = binaries::cli();
+        if line.starts_with("restore ") {
+            command = std::process::Command::new(&binaries::binaries().node);
+            tests::environment::isolate(&mut command);
+        }
         command.args(line.split(' ')).current_dir(&self.directory).env("LONGSHORE_HOME", self.file("home"));
-        let output = command.stdin(Stdio::null()).output().expect("cluster-cli runs");
+        let output = command.stdin(Stdio::null()).output().expect("the program runs");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
         assert_eq!(output.status.code(), Some(code), "{line}: {printed}");
         printed
@@ -54,8 +58,13 @@ impl Machine {
 
     /// Runs the command, starts the node as it says, and runs it again.
     async fn set_up(&mut self, line: &str) -> String {
-        let printed = self.attempt(line, 3);
-        let start = printed.lines().find(|line| line.contains("longshore-node")).expect("a command");
+        self.start(&self.attempt(line, 3)).await;
+        self.attempt(line, 0)
+    }
+
+    async fn start(&mut self, printed: &str) {
+        let start = printed.lines().find(|line| line.contains("longshore-node --config")).expect(printed);
+        let start = start.trim_end_matches("# here");
         let mut shell = std::process::Command::new("/bin/sh");
         tests::environment::isolate(&mut shell).args(["-c", &format!("exec {start} >/dev/null 2>&1")]);
         self.node = Some(Command::from(shell).kill_on_drop(true).spawn().expect("the shell runs"));
@@ -63,7 +72,17 @@ impl Machine {
             std::os::unix::net::UnixStream::connect(self.file("data/admin.sock")).map_err(|error| error.to_string())
         })
         .await;
-        self.attempt(line, 0)
+    }
+
+    /// Waits for a complete backup that starts after this call.
+    async fn await_backup(&self) {
+        let count = || {
+            let files = std::fs::read_dir(self.file("backups/lists")).into_iter().flatten().flatten();
+            files.filter(|file| file.path().extension().is_some_and(|it| it == "complete")).count()
+        };
+        let wanted = count() + 2;
+        wait::until("a backup", WAIT_TIMEOUT, || async { (count() >= wanted).then_some(()).ok_or_else(String::new) })
+            .await;
     }
 
     fn registry(&self, printed: &str) -> Registry {
@@ -123,6 +142,34 @@ async fn backup_option_creates_the_key_once_and_starts_the_schedule() {
         files.find(|file| file.path().extension().is_some_and(|it| it == "backup")).ok_or_else(String::new)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn restore_gives_an_empty_machine_the_name_the_certificate_and_the_backups() {
+    let [mut lost, mut new] = [Machine::new(), Machine::new()];
+    let schedule = "--set backup.interval=1s --set backup.keep=1000";
+    let login = lost.set_up(&format!("{INIT} --external-dns --backup backups {schedule}")).await;
+    let image = Image::new(1, &[1000]);
+    lost.registry(&login).push_image_with_retries("app", "v1", &image, WAIT_TIMEOUT).await.unwrap();
+    lost.await_backup().await;
+    let [from, key] = ["backups", "backup.key"].map(|name| lost.file(name).display().to_string());
+    let restore = format!("restore --from {from} --region paris --key-file {key} {schedule}");
+    assert!(new.attempt(&restore, 1).contains("still running"));
+    lost.node.take().unwrap().kill().await.unwrap();
+    assert!(new.attempt(&restore.replace("paris", "pairs"), 1).contains("choose one of: paris"));
+    assert!(new.attempt(&format!("{restore} --set http.lisen=1"), 1).contains("http.lisen"));
+    assert_eq!(std::fs::read_dir(&new.directory).unwrap().count(), 2, "a refused restore changes nothing");
+
+    let spare = Machine::new();
+    spare.attempt(&format!("{restore} --drill"), 0);
+    let config = std::fs::read_to_string(spare.file("node.toml")).unwrap();
+    assert!(!config.contains(&from) && !spare.file("backup.key").exists(), "{config}");
+
+    new.start(&new.attempt(&restore, 0)).await;
+    new.registry(&login).pull_image_with_retries("app", "v1", &image, WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(std::fs::read(new.file("backup.key")).unwrap(), std::fs::read(key).unwrap());
+    lost.await_backup().await;
 }
 
 #[test]

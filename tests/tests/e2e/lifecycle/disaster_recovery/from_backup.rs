@@ -151,6 +151,8 @@ async fn practise_and_restore(mut site: Site, destination: &Path) {
     site.restart_paris().await;
     site.drill.await_status("cluster-cli status --json --endpoint 10.1.0.4:7000", "of 16 blobs").await;
     site.drill.await_status("cluster-cli status --check --endpoint 10.1.0.4:7000", "restoring blobs from").await;
+    let is_pinned = || files_under(destination).iter().any(|file| file.to_string_lossy().contains(".pin"));
+    assert!(is_pinned(), "pruning must spare the backup");
 
     site.configure_paris(None);
     site.restart_paris().await;
@@ -269,5 +271,31 @@ async fn namespace_returns_as_it_was_and_nothing_else_changes() {
     site.cli("image delete payments/web:v1 --yes").await;
     site.cli(&format!("restore payments/web --at {time}")).await;
     site.pull(0, "payments/web", "v1", 2).await;
+    site.drill.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn changes_between_the_backup_and_the_time_are_not_undone() {
+    let mut site = Site::start(1, None).await;
+    for tag in ["prod", "stable", "old"] {
+        site.push("app", tag, 1).await;
+    }
+    site.await_backup().await;
+    site.drill.cluster.stop(0).await;
+    let directory = quoted(site.drill.cluster.directory().join("backups").display());
+    site.drill.cluster.configure(0, &[("backup.directory", directory)]);
+    site.drill.start(0).await;
+    site.push("app", "prod", 2).await;
+    site.push("app", "stable", 2).await;
+    site.cli("tags delete app:old --yes").await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs();
+    site.push("app", "prod", 3).await;
+
+    site.cli(&format!("restore app --at {} --yes", domain::calendar::format_rfc3339(now * 1000))).await;
+    site.pull(0, "app", "prod", 2).await;
+    site.pull(0, "app", "stable", 2).await;
+    site.drill.cluster.at(0).manifest("app", "old").await.expect_err("it was already deleted then");
     site.drill.cluster.finish().await;
 }

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 use itertools::Itertools as _;
 use nix::net::if_::InterfaceFlags;
 
-use crate::Failure;
+use crate::report::Error;
 
 /// Interfaces that lead only to containers and virtual machines.
 const INTERNAL_PREFIXES: [&str; 8] = ["docker", "br-", "virbr", "podman", "cni", "flannel", "lxcbr", "lxdbr"];
 
 /// Each address of this machine, with the name of its interface.
-pub(super) fn interfaces() -> Result<Vec<(String, IpAddr)>, Failure> {
+pub fn interfaces() -> Result<Vec<(String, IpAddr)>, Error> {
     let all = nix::ifaddrs::getifaddrs()
-        .map_err(|error| Failure::failed(format!("cannot list this machine's addresses: {error}"), ""))?;
+        .map_err(|error| Error::failed(format!("cannot list this machine's addresses: {error}"), ""))?;
     let found = all.filter(|it| it.flags.contains(InterfaceFlags::IFF_UP)).filter_map(|it| {
         let ipv4 = it.address?.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
         Some((it.interface_name, ipv4.or_else(|| Some(it.address?.as_sockaddr_in6()?.ip().into()))?))
@@ -29,11 +29,7 @@ fn is_usable(address: IpAddr) -> bool {
     !(is_link_local || address.is_unspecified() || address.is_multicast())
 }
 
-pub(super) fn choose(
-    interfaces: &[(String, IpAddr)],
-    given: Option<IpAddr>,
-    public: Option<IpAddr>,
-) -> Result<IpAddr, Failure> {
+pub fn choose(interfaces: &[(String, IpAddr)], given: Option<IpAddr>, public: Option<IpAddr>) -> Result<IpAddr, Error> {
     let is_local = |address: &IpAddr| address.is_loopback() || interfaces.iter().any(|(_, own)| own == address);
     let mut choices =
         interfaces.iter().filter(|(_, address)| is_usable(*address) && !address.is_loopback()).collect_vec();
@@ -51,7 +47,7 @@ pub(super) fn choose(
         (_, None, _) => "this machine has several addresses".to_owned(),
     };
     let lines = choices.iter().map(|(name, address)| format!("--address {address}   ({name})")).collect();
-    Err(Failure::usage(message, "choose one with --address; behind NAT, add --public-address").with_details(lines))
+    Err(Error::usage(message, "choose one with --address; behind NAT, add --public-address").with_details(lines))
 }
 
 #[cfg(test)]

@@ -7,14 +7,13 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools as _;
 use toml::{Table, Value};
 
-use super::{CONFIG_PATH, SetupArgs};
+use crate::args::{CONFIG_PATH, SetupArgs, scheme};
 
-pub(super) const PACKAGED: &str = include_str!("../../../../config/systemd/node.toml");
+pub const PACKAGED: &str = include_str!("../../../../../config/systemd/node.toml");
 /// A checksum of the other lines follows, which shows whether the file was edited.
-pub(super) const HEADER: &str =
-    "# Written by cluster-cli. Edit it freely: `longshore-node config example` lists all keys. ";
-pub(super) const CREDENTIALS_FILE: &str = "bucket-credentials";
-const BACKUP_KEY_FILE: &str = "backup.key";
+pub const HEADER: &str = "# Written by cluster-cli. Edit it freely: `longshore-node config example` lists all keys. ";
+pub(crate) const CREDENTIALS_FILE: &str = "bucket-credentials";
+pub const BACKUP_KEY_FILE: &str = "backup.key";
 /// The keys that say how a bucket is reached, in both `storage` and `backup`.
 const BUCKET_ACCESS_KEYS: [&str; 7] = [
     "bucket_endpoint",
@@ -29,53 +28,31 @@ const DATA_PATH: &str = "/var/lib/longshore";
 /// The keys that a member may change with `--address` and `--public-address`.
 const ADDRESS_KEYS: [&str; 6] =
     ["http.listen", "peer.listen", "dns.listen", "peer.address", "dns.addresses", "dns.server_addresses"];
-pub(super) const HTTPS_PORT: u16 = 443;
+pub const HTTPS_PORT: u16 = 443;
+const HTTP_PORT: u16 = 5000;
+const PEER_PORT: u16 = 7000;
 
 /// What all machines of a cluster have in common.
-pub(super) struct Service {
-    pub(super) name: String,
-    pub(super) port: u16,
-    pub(super) serves_dns: bool,
+pub struct Service {
+    pub name: String,
+    pub port: u16,
+    pub serves_dns: bool,
     /// The certificate is also valid for the name of this machine's region.
-    pub(super) covers_region: bool,
+    pub covers_region: bool,
     /// Clients or a CA on the Internet have to reach the machine.
-    pub(super) is_public: bool,
+    pub is_public: bool,
 }
 
 /// Values by their dotted key, such as `http.listen`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct NodeConfig(BTreeMap<String, Value>);
-
-/// Parses `--set`. A value that is not TOML is a string.
-pub(super) fn setting(text: &str) -> Result<(String, Value), &'static str> {
-    let is_word =
-        |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    let is_key = |key: &str| key.split_once('.').is_some_and(|(section, name)| is_word(section) && is_word(name));
-    let (key, value) = text.split_once('=').filter(|(key, _)| is_key(key)).ok_or("expected SECTION.KEY=VALUE")?;
-    Ok((key.to_owned(), value.parse().unwrap_or_else(|_| value.into())))
-}
-
-fn scheme(url: &str) -> Option<&str> {
-    url.split_once("://").map(|(scheme, _)| scheme)
-}
-
-/// Parses `--backup` into a bucket's URL or an absolute path.
-pub(super) fn backup_destination(text: &str) -> Result<String, &'static str> {
-    let expected = "expected a directory, or a URL that starts with s3://, gs:// or az://";
-    match scheme(text) {
-        Some("s3" | "gs" | "az") => Ok(text.to_owned()),
-        Some(_) => Err(expected),
-        None => {
-            let path = std::path::absolute(text).map_err(|_| expected)?.display().to_string();
-            // The path goes into a unit file.
-            let is_plain = !path.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\'' | '\\'));
-            is_plain.then_some(path).ok_or("the path must not contain quotes, backslashes or control characters")
-        }
-    }
-}
+pub struct NodeConfig(BTreeMap<String, Value>);
 
 fn beside(path: &Path, name: &str) -> Value {
     Value::from(path.with_file_name(name).display().to_string())
+}
+
+fn data_directory(path: &Path) -> Value {
+    if path == Path::new(CONFIG_PATH) { DATA_PATH.into() } else { beside(path, "data") }
 }
 
 fn bucket_settings(path: &Path, args: &SetupArgs) -> [(&'static str, Option<Value>); 3] {
@@ -87,7 +64,7 @@ fn bucket_settings(path: &Path, args: &SetupArgs) -> [(&'static str, Option<Valu
 }
 
 impl NodeConfig {
-    pub(super) fn parse(text: &str) -> Result<NodeConfig, String> {
+    pub fn parse(text: &str) -> Result<NodeConfig, String> {
         let mut config = NodeConfig::default();
         for (section, keys) in text.parse::<Table>().map_err(|error| error.message().to_owned())? {
             let keys = keys.as_table().ok_or_else(|| format!("`{section}` is outside any section"))?;
@@ -96,11 +73,11 @@ impl NodeConfig {
         Ok(config)
     }
 
-    pub(super) fn plan(path: &Path, args: &SetupArgs, service: &Service, region: &str, local: IpAddr) -> NodeConfig {
+    pub fn plan(path: &Path, args: &SetupArgs, service: &Service, region: &str, local: IpAddr) -> NodeConfig {
         let mut config = NodeConfig(args.settings.iter().cloned().collect());
         let public = args.public_address.unwrap_or(local);
         let port = config.listener("http").map_or(service.port, |address| address.port());
-        let peer_port = config.listener("peer").map_or(7000, |address| address.port());
+        let peer_port = config.listener("peer").map_or(PEER_PORT, |address| address.port());
         let host = if service.covers_region { format!("{region}.{}", service.name) } else { service.name.clone() };
         let url = if port == HTTPS_PORT { format!("https://{host}") } else { format!("https://{host}:{port}") };
         let socket = |ip, port| Value::from(SocketAddr::new(ip, port).to_string());
@@ -114,17 +91,30 @@ impl NodeConfig {
             ("dns.listen", service.serves_dns.then(|| socket(local, 53))),
             ("dns.server_addresses", (service.serves_dns && public != local).then(|| addresses.clone())),
             ("dns.addresses", Some(addresses)),
-            (
-                "storage.data",
-                Some(if path == Path::new(CONFIG_PATH) { DATA_PATH.into() } else { beside(path, "data") }),
-            ),
+            ("storage.data", Some(data_directory(path))),
         ];
-        for (key, value) in
-            defaults.into_iter().chain(bucket_settings(path, args)).filter_map(|(key, value)| Some((key, value?)))
-        {
-            config.0.entry(key.to_owned()).or_insert(value);
-        }
+        config.add_defaults(defaults.into_iter().chain(bucket_settings(path, args)));
         config.with_backup(path, args)
+    }
+
+    /// For a cluster without a name and a certificate. The node listens on loopback, unless the options say otherwise.
+    pub fn plan_unnamed(path: &Path, args: &SetupArgs) -> NodeConfig {
+        let mut config = NodeConfig(args.settings.iter().cloned().collect());
+        let socket = |ip: Option<IpAddr>, port| Some(Value::from(SocketAddr::new(ip?, port).to_string()));
+        let defaults = [
+            ("http.listen", socket(args.address, HTTP_PORT)),
+            ("peer.listen", socket(args.address, PEER_PORT)),
+            ("peer.address", socket(args.public_address, PEER_PORT)),
+            ("storage.data", Some(data_directory(path))),
+        ];
+        config.add_defaults(defaults);
+        config
+    }
+
+    fn add_defaults(&mut self, defaults: impl IntoIterator<Item = (&'static str, Option<Value>)>) {
+        for (key, value) in defaults.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+            self.0.entry(key.to_owned()).or_insert(value);
+        }
     }
 
     fn with_backup(mut self, path: &Path, args: &SetupArgs) -> NodeConfig {
@@ -145,7 +135,7 @@ impl NodeConfig {
     }
 
     /// This configuration with the options of a repeated command.
-    pub(super) fn with_options(mut self, path: &Path, args: &SetupArgs) -> NodeConfig {
+    pub fn with_options(mut self, path: &Path, args: &SetupArgs) -> NodeConfig {
         let Some(listener) = self.listener("peer") else { return self };
         let local = args.address.unwrap_or(listener.ip());
         for section in ["http", "peer", "dns"] {
@@ -169,16 +159,16 @@ impl NodeConfig {
         self.with_backup(path, args)
     }
 
-    pub(super) fn text(&self, key: &str) -> Option<&str> {
+    pub fn text(&self, key: &str) -> Option<&str> {
         self.0.get(key)?.as_str()
     }
 
-    pub(super) fn listener(&self, section: &str) -> Option<SocketAddr> {
+    pub fn listener(&self, section: &str) -> Option<SocketAddr> {
         self.text(&format!("{section}.listen"))?.parse().ok()
     }
 
     /// True if these are the addresses in `dns.addresses`. Without that key, any will do.
-    pub(super) fn has_addresses(&self, addresses: &[String]) -> bool {
+    pub fn has_addresses(&self, addresses: &[String]) -> bool {
         !addresses.is_empty() && self.addresses().all(|address| addresses.contains(&address.to_string()))
     }
 
@@ -187,19 +177,19 @@ impl NodeConfig {
         listed.filter_map(|address| address.as_str()?.parse().ok())
     }
 
-    pub(super) fn data(&self) -> &Path {
+    pub fn data(&self) -> &Path {
         Path::new(self.text("storage.data").unwrap_or(DATA_PATH))
     }
 
-    pub(super) fn socket(&self) -> PathBuf {
+    pub fn socket(&self) -> PathBuf {
         self.text("peer.socket").map_or_else(|| self.data().join("admin.sock"), PathBuf::from)
     }
 
-    pub(crate) fn endpoint(&self) -> String {
+    pub fn endpoint(&self) -> String {
         format!("unix:{}", self.socket().display())
     }
 
-    pub(super) fn describe_ports(&self) -> String {
+    pub fn describe_ports(&self) -> String {
         let uses = [
             ("http", "TCP to clients and the other regions"),
             ("dns", "UDP and TCP to everyone"),
@@ -210,7 +200,7 @@ impl NodeConfig {
         format!("open these ports: {}", ports.join(", "))
     }
 
-    pub(super) fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let lines = self.0.iter().filter_map(|(key, value)| Some((key.split_once('.')?, value)));
         let mut body = String::new();
         for (section, lines) in &lines.chunk_by(|((section, _), _)| *section) {
@@ -224,7 +214,7 @@ impl NodeConfig {
 /// Returns the text that the file should have, or the keys that prevent its use. Only the package's file is replaced,
 /// or that of an earlier attempt if it loses no key. A member can only change its addresses, and add backups. Any
 /// other file stays, and must have the planned values.
-pub(super) fn reconcile(existing: Option<&str>, planned: &NodeConfig, has_joined: bool) -> Result<String, Vec<String>> {
+pub(crate) fn reconcile(existing: Option<&str>, planned: &NodeConfig, has_joined: bool) -> Result<String, Vec<String>> {
     let Some(text) = existing else { return Ok(planned.render()) };
     let current = NodeConfig::parse(text).map_err(|error| vec![error])?;
     let differing = planned.0.iter().filter(|(key, value)| current.0.get(*key) != Some(value));
@@ -245,6 +235,7 @@ pub(super) fn reconcile(existing: Option<&str>, planned: &NodeConfig, has_joined
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::setting;
 
     fn plan(args: &SetupArgs, region: &str) -> NodeConfig {
         let service =
