@@ -228,7 +228,8 @@ fn consensus_config(
         data,
         peer_address: peer.to_string(),
         via: std::collections::BTreeMap::new(),
-        profile: Profile::Lan,
+        // A heartbeat of `lan` times out after 100 ms, so a busy machine would leave the cluster without quorum.
+        profile: Profile::Wan,
         strict_wait_ms_max: None,
         failover_wait_ms_max,
         read_leases: consensus::LeaseMode::All,

@@ -85,7 +85,7 @@ async fn retried_final_put_does_not_wait_for_owner() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_start_during_failover() {
-    let options = ClusterOptions { failover_wait_ms_max: Some(60_000), ..ClusterOptions::default() };
+    let options = ClusterOptions { failover_wait_ms_max: Some(u64::from(u32::MAX)), ..ClusterOptions::default() };
     let cluster = TestCluster::start_with_options(3, options).await;
     failover::uploads_wait_for_election(&cluster).await;
     cluster.stop().await;
@@ -151,7 +151,8 @@ async fn waiting_requests_do_not_block_others() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "runs by area"]
 async fn three_regions_behave_as_one_registry() {
-    let cluster = TestCluster::start(3).await;
+    let options = ClusterOptions { failover_wait_ms_max: Some(3_000), ..ClusterOptions::default() };
+    let cluster = TestCluster::start_with_options(3, options).await;
     run_conformance_cases(&cluster).await;
     manifests::if_match_any_with_concurrent_writes(&cluster).await;
     manifests::local_durability_waits_for_remote_blob(&cluster).await;
