@@ -38,8 +38,7 @@ async fn assert_misses_are_503(region: &Registry) {
 async fn check_partition(isolate_leader: bool) {
     let seed = scale::seed("network partition");
     let image = Image::new(seed, &[PIECE_BYTES + 9, 100]);
-    let cluster =
-        Cluster::start(3, Options { meshed: true, ..Options::short_timeouts() }.with_short_failover_wait()).await;
+    let cluster = Cluster::start(3, Options::meshed().with_short_failover_wait()).await;
     cluster.at(0).push_image_with_retries("team/app", "v1", &image, WAIT_TIMEOUT).await.expect("the push succeeds");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     cluster.assert_same_state(WAIT_TIMEOUT).await;
@@ -63,6 +62,12 @@ async fn check_partition(isolate_leader: bool) {
     }
     let pulled = isolated.pull_image("team/app", "v1", &image).await.expect("served without a quorum");
     assert!(pulled.is_stale);
+    // A read can time out before the node notices the partition. Until then, it still starts uploads.
+    wait::until("the region to notice the partition", WAIT_TIMEOUT, || async {
+        let status = cluster.regions[victim].status().await?;
+        if status.has_quorum { Err("it still has quorum".to_owned()) } else { Ok(()) }
+    })
+    .await;
     assert_pushes_are_refused(&isolated, &image).await;
     assert_misses_are_503(&isolated).await;
 
