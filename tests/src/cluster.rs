@@ -104,8 +104,9 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Only for a test that waits for nodes to detect a failure. A busy machine then causes elections at any time, so
-    /// the test must retry its writes, and cannot rely on a node to remain the leader.
+    /// Only for a test that runs by area and waits for nodes to detect a failure. A busy machine then causes elections
+    /// at any time, so the test must retry its writes, and cannot rely on a node to remain the leader. A very busy one
+    /// keeps no leader at all.
     pub fn short_timeouts() -> Options {
         Options { profile: "lan", ..Options::default() }
     }

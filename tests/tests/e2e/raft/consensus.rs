@@ -43,7 +43,7 @@ async fn partitioned_region_does_not_raise_term() {
 
 /// The leader's lease expires while its process is paused, so it must not serve lease reads after resuming.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn paused_leader_serves_no_unmarked_stale_read() {
     let cluster = Cluster::start(3, Options::short_timeouts()).await;
     let leader = 0;

@@ -124,6 +124,12 @@ async fn check_leader_failover(options: Options) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
+async fn acknowledged_pushes_survive_failover() {
+    check_leader_failover(Options::default()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn acknowledged_pushes_survive_failover_on_lan() {
     check_leader_failover(Options::short_timeouts()).await;
 }

@@ -50,7 +50,7 @@ async fn await_outdated(cluster: &Cluster, index: usize, text: &str) {
 #[ignore = "runs in CI"]
 async fn reverted_follower_and_leader_catch_up() {
     // With two voters, the other one cannot be elected without the reverted node.
-    let mut cluster = Cluster::start(2, options()).await;
+    let mut cluster = Cluster::start(2, Options { profile: "wan", ..options() }).await;
     for (number, volume) in [(1, Volume::Both), (2, Volume::Data)] {
         let victim = if number == 1 { cluster.follower().await } else { cluster.leader().await };
         let snapshot = cluster.regions[victim].snapshot();

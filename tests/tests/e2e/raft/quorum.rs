@@ -19,7 +19,7 @@ async fn make_leader(cluster: &Cluster, index: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn isolated_leader_with_a_longer_timeout_serves_no_stale_tag() {
     let last = vec![("raft.profile", "\"wan\"".to_owned())];
     let cluster =

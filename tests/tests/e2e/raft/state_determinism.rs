@@ -136,7 +136,7 @@ async fn states_are_equal_after_random_commands_restarts_and_snapshots() {
         ("raft.snapshot_every", snapshot_interval.to_string()),
         ("raft.log_entries_kept", (snapshot_interval / 2).to_string()),
     ];
-    let mut cluster = Cluster::start(3, Options { settings, ..Options::short_timeouts() }).await;
+    let mut cluster = Cluster::start(3, Options { settings, ..Options::default() }).await;
     run_clients(&cluster, seed, steps).await;
     cluster.assert_same_state(WAIT_TIMEOUT).await;
     // Each region, including the leader, misses more entries than the log retains and must catch up by snapshot.
