@@ -54,6 +54,18 @@ impl Operator {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
+    /// Runs a command that takes access away. It waits only seconds for the regions, so if a slow one is still missing,
+    /// this follows the command's advice and waits for it.
+    pub async fn run_until_applied(&self, command: &str) {
+        let (code, errors) = self.exit_code_and_errors(command).await;
+        if code == Some(0) {
+            return;
+        }
+        let advice = errors.split('`').find(|quoted| quoted.starts_with("cluster-cli wait --for applied="));
+        let advice = advice.filter(|_| code == Some(EXIT_UNAVAILABLE));
+        self.run(advice.unwrap_or_else(|| panic!("{command}: {errors}")).trim_start_matches("cluster-cli ")).await;
+    }
+
     /// Runs a command that must be refused with exit code 4, and returns its stderr. Retries temporary failures.
     pub async fn refusal(&self, command: &str) -> String {
         let (code, errors) = wait::until(command, WAIT_TIMEOUT, || async {

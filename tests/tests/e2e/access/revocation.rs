@@ -115,7 +115,7 @@ async fn check_client_revocation(
     // The downloads occupy the existing connections, so open new ones.
     join_all(readers.iter().map(|registry| await_pull_status(registry, 200))).await;
     let started = Instant::now();
-    operator(cluster, round + 1).run(&command).await;
+    operator(cluster, round + 1).run_until_applied(&command).await;
     let await_rejection = async |(registry, download): (_, Result<StreamingResponse, _>)| {
         let download =
             download.ok().filter(|download| download.status == StatusCode::OK).expect("the download started");
@@ -136,7 +136,7 @@ async fn check_token_key_rotation(cluster: &Cluster, round: usize, latencies: &m
     let follow = || get("/v2/_events?from=now").header("accept", "text/event-stream");
     let streams = join_all(readers.iter().map(|registry| registry.open(follow()))).await;
     let started = Instant::now();
-    operator(cluster, round + 1).run("rotate-keys").await;
+    operator(cluster, round + 1).run_until_applied("rotate-keys").await;
     let await_rejection = async |registry| {
         await_pull_status(registry, 401).await;
         started.elapsed()
@@ -197,7 +197,7 @@ async fn revoke_grpc_caller(
     }
     assert!(held.try_join_next().is_none(), "{method} closed before the revocation");
     let started = Instant::now();
-    operator(cluster, 0).run(command).await;
+    operator(cluster, 0).run_until_applied(command).await;
     let closed_at = tokio::time::timeout(WAIT_TIMEOUT, held.join_all()).await.expect("the open requests are closed");
     for caller in callers {
         assert!(!is_authenticated(&caller).await, "{command}");

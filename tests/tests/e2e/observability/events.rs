@@ -109,7 +109,7 @@ async fn feed_resumes_in_any_region_and_respects_permissions() {
     put("team/app", "v3").await;
     let output = read_until(&mut resumed, "\"v3\"").await;
     assert!(output.contains("\"v3\"") && output.matches("data: ").count() == 1, "{output}");
-    operator.run("robot remove reader").await;
+    operator.run_until_applied("robot remove reader").await;
     put("team/app", "v4").await;
     assert!(
         !read_until(&mut resumed, "\"v4\"").await.contains("data: "),
