@@ -320,6 +320,7 @@ mod test {
     /// Generates 2,000 operations with about ten concurrent clients and a few dozen unknown outcomes. Checks that
     /// history, and a copy with one wrong read.
     #[test]
+    #[ignore = "runs by area"]
     fn handles_long_history_with_unknown_outcomes() {
         let mut random = tests::content::Random::new(7);
         let (mut operations, mut value) = (Vec::new(), 0);

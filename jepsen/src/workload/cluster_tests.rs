@@ -35,6 +35,7 @@ const REQUIRED: [Invariant; 8] = [
 const KILLS_MAX: u64 = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn invariants_hold_while_nodes_are_killed() {
     let seed = scale::seed("clients and checkers");
     let allowed = vec![tests::logs::ANY_CODE];
