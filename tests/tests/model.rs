@@ -61,7 +61,7 @@ fn caches_and_mirrors_harm_neither_registry() {
 }
 
 #[test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 fn failing_and_leaving_regions_lose_no_other_replicas() {
     run(3, 12, "placement,faults,membership");
 }

@@ -100,7 +100,7 @@ async fn partitioned_follower_serves_pulls_and_rejects_pushes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn partitioned_leader_serves_pulls_and_rejects_pushes() {
     check_partition(true).await;
 }

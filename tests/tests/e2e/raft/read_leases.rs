@@ -161,7 +161,7 @@ async fn assert_follower_uses_read_index(mode: &str) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn follower_with_leases_off_uses_read_index() {
     assert_follower_uses_read_index("off").await;
 }

@@ -68,7 +68,7 @@ async fn assert_pullable(cluster: &Cluster, index: usize, image: &Image) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn placement_in_a_destroyed_region_defers_the_deletion() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let operator = Operator(cluster.regions[0].endpoint());

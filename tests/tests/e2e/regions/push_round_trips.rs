@@ -82,7 +82,7 @@ async fn upload_with_early_replica(cluster: &Cluster) -> (Blob, StatusCode) {
 }
 
 #[tokio::test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn second_replica_is_stored_before_the_blob_commits() {
     let cluster = two_regions().await;
     let (blob, status) = upload_with_early_replica(&cluster).await;

@@ -37,7 +37,7 @@ async fn await_staged(cluster: &Cluster, regions: &[usize], bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn running_upload_reaches_every_region_and_bypasses_one_that_dies() {
     let (mut cluster, operator) = start(5).await;
     operator.run("pause oslo").await;

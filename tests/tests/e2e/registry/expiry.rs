@@ -13,7 +13,7 @@ use crate::management::management_api::fixture::Fixture;
 const APP: &str = "team/app";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn unused_tag_expires_with_its_image_and_can_be_restored() {
     let cluster = Cluster::start(1, Options::default()).await;
     let cli = Operator(cluster.regions[0].endpoint());

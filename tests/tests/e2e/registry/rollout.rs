@@ -176,7 +176,7 @@ async fn rollout_through_a_cold_cache_downloads_each_blob_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn pulls_beyond_a_configured_limit_queue_without_starving_another_tenant() {
     const PULLS_MAX: usize = 16;
     const QUEUED: &str = r#"longshore_http_places_taken{pool="queue"}"#;

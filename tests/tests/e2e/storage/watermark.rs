@@ -69,7 +69,7 @@ async fn revert_metadata() -> (Cluster, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn reverted_metadata_is_repaired_from_a_backup() {
     let (mut cluster, backup) = revert_metadata().await;
     run_offline(&cluster.regions[0], &["reset", "--yes"]);

@@ -77,7 +77,6 @@ const CHANGES: usize = 1200;
 /// A request reads its data and is then authorized again. That check must use permissions at least as new as the
 /// data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
 async fn cached_permissions_are_never_older_than_earlier_read() {
     let dir = tempfile::tempdir().expect("a folder");
     let (handle, _tasks) = start_single_node(dir.path(), |_| {}).await;

@@ -111,7 +111,6 @@ fn hash_chain_detects_removed_or_altered_record() {
 }
 
 #[test]
-#[ignore = "runs in CI"]
 fn records_expire_only_after_minimum_retention() {
     let mut fixture = Fixture::one_region();
     let before = verified_records(&fixture).len();
