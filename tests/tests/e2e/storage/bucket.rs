@@ -105,6 +105,19 @@ async fn start(server: &MinioServer, address: SocketAddr) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
+async fn region_whose_bucket_is_down_serves_pulls_and_refuses_pushes() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let Some(mut server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };
+    let cluster = start(&server, server.address()).await;
+    let image = Image::new(scale::seed("bucket"), &LAYER_SIZES[..2]);
+    cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push to the bucket succeeds");
+    cluster.await_empty_backlog(WAIT_TIMEOUT).await;
+    check_bucket_outage(&cluster, &mut server, &image).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn bucket_regions_survive_restart_object_loss_and_outage() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(mut server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };
