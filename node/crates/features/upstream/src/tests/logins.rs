@@ -199,7 +199,8 @@ async fn pull_with_helper(endpoint: Endpoint, script: &str) -> Result<(), Error>
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o700)).unwrap();
     let node = NodeSettings { credential_helpers: vec![program.display().to_string()], ..Default::default() };
     let client = Client::new(&Endpoint { credential_helper: "test".into(), ..endpoint }, Secrets::default(), &node)?;
-    pull(&client).await.and(pull(&client).await).map(drop)
+    pull(&client).await?;
+    pull(&client).await.map(drop)
 }
 
 #[tokio::test]
