@@ -200,6 +200,10 @@ impl Suite {
         let mut arguments = arguments.clone();
         if self.is_serial {
             arguments.test_threads = Some(1);
+        } else if !arguments.ignored && !arguments.include_ignored {
+            // This suite runs alone. Unlike libtest, the harness does not read the variable.
+            let from_environment = || std::env::var("RUST_TEST_THREADS").ok()?.parse().ok();
+            arguments.test_threads = arguments.test_threads.or_else(from_environment);
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
         let minio = self.has_bucket.then(|| MinioServer::start_or_skip(directory.path(), &[BUCKET]));
