@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tests::binaries::binaries;
 use tests::bucket::MinioServer;
 use tests::bucket::proxy::Proxy;
 use tests::client::Client;
@@ -221,5 +222,29 @@ async fn many_images(options: &Options) -> Result<Vec<Row>, String> {
     rows.push(Row::new(format!("{name}, with its share of checks"), cost, ""));
     rows.push(Row::new(format!("{name}: bytes of blobs sent"), sent_bytes.to_string(), new_bytes.to_string()));
     rows.push(Row::new(format!("{name}: prefixes listed"), listed, "none under backups/blobs/"));
+    let seconds = number(first_pull_after_restore(&mut cluster, &store).await?);
+    rows.push(Row::new("From the restore command to the first pull", format!("{seconds} s"), "at most 60 s"));
     Ok(rows)
+}
+
+/// Returns the seconds. The command writes a configuration, as on an empty machine, but the node starts with its own.
+async fn first_pull_after_restore(cluster: &mut Cluster, store: &Store) -> Result<f64, String> {
+    cluster.destroy(0);
+    let region = &cluster.regions[0];
+    let mut command = Command::new(&binaries().node);
+    isolate(command.as_std_mut()).args(["restore", "--region", region.name, "--from"]);
+    command.arg(format!("s3://{BUCKET}/backups")).arg("--config").arg(cluster.directory().join("restored.toml"));
+    let values = store.server.settings_via(store.server.address(), BUCKET, "backups").into_iter().skip(1);
+    let access = ["backup.bucket_endpoint", "backup.bucket_credentials"].into_iter().zip(values.map(|(_, it)| it));
+    let own = [("storage.data", quoted(region.data().display())), ("peer.listen", quoted(region.peer))];
+    for (key, value) in access.chain(own) {
+        command.arg("--set").arg(format!("{key}={value}"));
+    }
+    let started = Instant::now();
+    tools::run(&mut command, BACKUP_TIMEOUT).await?;
+    cluster.restart(0);
+    let image = Image::new(0, &[2 << 20]);
+    let pulled = cluster.at(0).pull_image_with_retries("bench/new", "v0", &image, COMMAND_TIMEOUT).await;
+    pulled.map_err(|error| format!("the pull after the restore failed: {error:?}"))?;
+    Ok(started.elapsed().as_secs_f64())
 }
