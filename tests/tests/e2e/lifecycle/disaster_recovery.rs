@@ -19,8 +19,28 @@ use crate::manual::runbooks::Drill;
 use crate::observability::webhooks;
 use crate::regions::geo_dns;
 
-const RUNBOOK: &str = include_str!("../../../../docs/operating/disaster-recovery.md");
+const PAGE: &str = include_str!("../../../../docs/operating/disaster-recovery.md");
+const DESTINATION: &str = "s3://backups/longshore";
 const DNS_NAME: &str = "registry.example.com";
+
+/// The page for nodes that the test configures and starts itself. `setup` tests the restore on an empty machine.
+fn runbook() -> String {
+    let without_systemd = |line: &str| {
+        let Some((command, machine)) = line.strip_prefix("sudo ").and_then(|rest| rest.rsplit_once(" # ")) else {
+            return format!("{line}\n");
+        };
+        let configured = format!("{command} --config node.toml # {machine}\n");
+        let start = format!("longshore-node --config node.toml # {machine}\n");
+        match command.split(' ').take(2).collect::<Vec<_>>()[..] {
+            ["longshore-node", "restore"] => configured + &start,
+            ["longshore-node", _] => configured,
+            ["systemctl", _] => start,
+            [_, "join"] => format!("{command} --node 10.2.0.4:7000 # {machine}\n"),
+            _ => format!("{command} # {machine}\n"),
+        }
+    };
+    PAGE.lines().map(without_systemd).collect()
+}
 
 impl Drill {
     async fn new(cluster: Cluster) -> Drill {
@@ -31,7 +51,7 @@ impl Drill {
     }
 
     async fn follow(&mut self, heading: &str) -> String {
-        self.follow_section(RUNBOOK, heading).await
+        self.follow_section(&runbook(), heading).await
     }
 
     async fn take_backup(&mut self) {
@@ -40,7 +60,7 @@ impl Drill {
 
     /// Follows a section with the file of [`Drill::take_backup`] in place of a destination.
     async fn follow_with_file(&mut self, page: &str, heading: &str) -> String {
-        self.follow_section(&page.replace("--from /var/backups/longshore", "longshore.backup"), heading).await
+        self.follow_section(&page.replace(&format!("--from {DESTINATION}"), "longshore.backup"), heading).await
     }
 
     /// Executes the commands that a program printed, except those for one region.
@@ -174,7 +194,7 @@ async fn restore_with_keys_keeps_logins_webhooks_and_dnssec() {
             .expect_err("the backup's keys cannot be decrypted");
         assert!(refused.lines().skip(1).any(|line| line.contains(named)), "{refused}");
     }
-    assert!(drill.follow_with_file(RUNBOOK, "Restore from a backup").await.contains("revocations"));
+    assert!(drill.follow_with_file(&runbook(), "Restore from a backup").await.contains("revocations"));
     drill.start(1).await;
     drill.await_fenced(1).await;
     drill.cluster.stop(1).await;

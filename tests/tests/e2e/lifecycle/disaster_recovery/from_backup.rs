@@ -12,11 +12,10 @@ use tests::image::Image;
 use tests::metrics::metric;
 use tests::wait;
 
-use super::{RUNBOOK, options};
+use super::{DESTINATION, options, runbook};
 use crate::manual::runbooks::Drill;
 
 const LAST_SUCCESS: &str = "longshore_backup_last_success_timestamp_seconds";
-const RESET: &str = "longshore-node reset --yes --config node.toml                # virginia\n";
 
 type Settings = Vec<(&'static str, String)>;
 
@@ -40,7 +39,7 @@ impl Site {
                 let values = server.settings_via(server.address(), "backups", "longshore");
                 let keys = ["backup.bucket", "backup.bucket_endpoint", "backup.bucket_credentials"];
                 let mut access: Settings = keys.into_iter().zip(values).map(|(key, (_, value))| (key, value)).collect();
-                ("s3://backups/longshore", access.remove(0), access)
+                (DESTINATION, access.remove(0), access)
             }
             None => {
                 let directory = quoted(drill.cluster.directory().join("backups").display());
@@ -54,7 +53,7 @@ impl Site {
         drill.cluster.configure(0, &[&access[..], &schedule[..], &[destination][..]].concat());
         drill.start(0).await;
         drill.cluster.await_ready().await;
-        Site { drill, runbook: RUNBOOK.replace("/var/backups/longshore", from), access }
+        Site { drill, runbook: runbook().replace(DESTINATION, from), access }
     }
 
     async fn cli(&mut self, arguments: &str) -> String {
@@ -130,7 +129,8 @@ async fn practise_and_restore(mut site: Site, destination: &Path) {
 
     site.drill.follow_section(&site.runbook, "Restore from a backup").await;
     site.pull(0, "team/app", "v1", 1).await;
-    site.drill.follow_section(&site.runbook.replace(RESET, ""), "Rejoin the other regions").await;
+    let on_new_machine: String = site.runbook.split_inclusive('\n').filter(|line| !line.contains(" reset ")).collect();
+    site.drill.follow_section(&on_new_machine, "Rejoin the other regions").await;
     site.pull(1, "team/app", "v2", 2).await;
     // A client that finds its layers sends only the manifest.
     for (region, seed) in [(0, 3), (1, 4)] {
@@ -256,7 +256,7 @@ async fn namespace_returns_as_it_was_and_nothing_else_changes() {
     site.pull(0, "payments/api", "prod", 4).await;
     site.drill.cluster.at(0).manifest("payments/web", "v1").await.expect_err("nothing has changed yet");
 
-    let runbook = RUNBOOK.replace("--at 3h", &format!("--at {time}"));
+    let runbook = runbook().replace("--at 3h", &format!("--at {time}"));
     let printed = site.drill.follow_section(&runbook, "Restore a namespace").await;
     for line in ["move     payments/api:prod", "keep     payments/api:v3", "restore  payments/web:v1"] {
         assert!(printed.contains(line), "{printed}");

@@ -11,7 +11,7 @@ use tests::issuer::Issuer;
 use tests::source_registry::{Match, SourceRegistry};
 use tests::tripwire::Tripwire;
 
-use super::{RESTORE, RUNBOOK, options};
+use super::{RESTORE, options, runbook};
 use crate::manual::runbooks::Drill;
 
 /// Adds a mirror, a pruning import and an upstream, each with a password. Returns the commands.
@@ -84,7 +84,7 @@ async fn restore_without_keys_pauses_jobs_and_names_their_lost_secrets() {
     }
     assert_eq!(other.digest("team/app", "prod").await.as_ref(), Some(&new.manifest.digest));
     assert_eq!(drill.cluster.at(0).tags("vendor/app").await.expect("a list"), ["v1", "v2"]);
-    drill.follow_section(&RUNBOOK.replace("resume payments", "resume team"), "Resume mirrors and imports").await;
+    drill.follow_section(&runbook().replace("resume payments", "resume team"), "Resume mirrors and imports").await;
     drill.await_status("cluster-cli mirror status team", "cluster-cli mirror sync team").await;
     assert_eq!(other.digest("team/app", "prod").await.as_ref(), Some(&new.manifest.digest));
     drill.run("owner", "cluster-cli mirror sync team --yes --wait").await;
@@ -122,7 +122,7 @@ async fn drill_contacts_nothing_and_fences_nobody() {
     ];
     drill.cluster.configure(0, &production);
     // The drill takes the address of paris, where virginia looks for a later incarnation.
-    let runbook = RUNBOOK.replace("# spare", "# paris").replace("unix:", "unix:$PWD/");
+    let runbook = runbook().replace("# spare", "# paris").replace("unix:", "unix:$PWD/");
     drill.follow_with_file(&runbook, "Practise a restore").await;
     other.clear_log();
     drill.cluster.stop(0).await;

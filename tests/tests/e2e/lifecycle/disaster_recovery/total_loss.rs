@@ -5,7 +5,7 @@ use tests::cluster::{Cluster, WAIT_TIMEOUT};
 use tests::image::{Image, Manifest};
 use tests::source_registry::SourceRegistry;
 
-use super::{RUNBOOK, options};
+use super::{options, runbook};
 use crate::manual::runbooks::Drill;
 
 const EXPORTS: &str = include_str!("../../../../../docs/operating/export.md");
@@ -92,7 +92,7 @@ impl Site {
 
     async fn restore_metadata(&mut self) {
         self.lose_everything();
-        self.drill.follow_with_file(RUNBOOK, "Restore from a backup").await;
+        self.drill.follow_with_file(&runbook(), "Restore from a backup").await;
         self.cli("wait --for ready=paris").await;
     }
 
