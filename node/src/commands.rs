@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 use consensus::{SealKeys, bootstrap};
 use domain::Revision;
+use setup::Machine;
 
 use crate::arguments::{
     Arguments, BackupCommand, ConfigCommand, ConfigFile, NodeCommand, RestoreOptions, StoreCommand,
@@ -87,13 +88,12 @@ fn restore(options: &RestoreOptions) -> CommandResult {
     let machine = recover::machine::prepare(options, &key)?;
     let source = options.file.source_or_installed();
     let restore = || recover::restore(load_config(&source, LoadMode::Start)?, options, key);
-    let restored = if machine.is_some() && installed::is_installed(&source) {
-        installed::as_owner(&load_config(&source, LoadMode::Parse)?, restore)?
-    } else {
-        restore()?
+    let restored = match machine.as_ref().filter(|_| installed::is_installed(&source)).and_then(Machine::current) {
+        Some(config) => installed::as_owner(config.data(), restore)?,
+        None => restore()?,
     };
     print(&restored.summary);
-    let started = recover::machine::start(machine.as_ref(), restored.reads_bucket);
+    let started = recover::machine::start(machine.as_ref(), restored.bucket.as_ref());
     print(&(started.clone().unwrap_or_default() + &restored.steps));
     started.map(drop)
 }
@@ -102,7 +102,7 @@ fn restore(options: &RestoreOptions) -> CommandResult {
 fn open_node(file: &ConfigFile, may_drop_privileges: bool) -> CommandResult<Config> {
     let source = file.source_or_installed();
     if may_drop_privileges && installed::is_installed(&source) {
-        installed::drop_privileges(&load_config(&source, LoadMode::Parse)?)?;
+        installed::drop_privileges(&load_config(&source, LoadMode::Parse)?.storage.data)?;
     }
     load_config(&source, LoadMode::Start)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use domain::text::shell_word;
 use nix::unistd::{Gid, Uid, setegid, seteuid, setgid, setuid};
 
-use crate::config::{Config, INSTALLED_FILE, Source};
+use crate::config::{INSTALLED_FILE, Source};
 use crate::output::{CommandResult, fail};
 
 pub(crate) fn is_installed(source: &Source) -> bool {
@@ -27,8 +27,7 @@ pub(crate) fn set_hints(source: &Source) {
 }
 
 /// Continues as the owner of the data directory, because the service could not open the files that root creates.
-pub(crate) fn drop_privileges(config: &Config) -> CommandResult {
-    let data = &config.storage.data;
+pub(crate) fn drop_privileges(data: &Path) -> CommandResult {
     let Ok(owner) = std::fs::metadata(data) else { return Ok(()) };
     if Uid::effective().is_root() {
         let dropped = setgid(Gid::from_raw(owner.gid())).and_then(|()| setuid(Uid::from_raw(owner.uid())));
@@ -41,10 +40,9 @@ pub(crate) fn drop_privileges(config: &Config) -> CommandResult {
 }
 
 /// Like [`drop_privileges`], but root gets its privileges back afterwards, to start the service.
-pub(crate) fn as_owner<T>(config: &Config, work: impl FnOnce() -> CommandResult<T>) -> CommandResult<T> {
-    let data = &config.storage.data;
+pub(crate) fn as_owner<T>(data: &Path, work: impl FnOnce() -> CommandResult<T>) -> CommandResult<T> {
     let Some(owner) = std::fs::metadata(data).ok().filter(|_| Uid::effective().is_root()) else {
-        return drop_privileges(config).and_then(|()| work());
+        return drop_privileges(data).and_then(|()| work());
     };
     let failed = |error| fail(format!("cannot act as the owner of {}: {error}", data.display()), "");
     let group = Gid::effective();

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use admin::registries::remotes::report::describe_pause;
 use admin::secrets::{self, SealedSecret};
 use backup::Location;
+use blobs::BucketConfig;
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};
 use domain::Role;
@@ -94,7 +95,8 @@ pub(crate) struct Restored {
     pub(crate) summary: String,
     /// What is left to do once the node runs.
     pub(crate) steps: String,
-    pub(crate) reads_bucket: bool,
+    /// The destination, if it is a bucket.
+    pub(crate) bucket: Option<BucketConfig>,
 }
 
 pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key) -> CommandResult<Restored> {
@@ -138,9 +140,9 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
     let restored = restored.map_err(|error| fail(&error, &restore_hint(&error, is_drill)))?;
     let summary =
         chosen.map(|chosen| chosen.description).unwrap_or_default() + &summary("restored", &restored, &findings);
-    let reads_bucket = matches!(location, Some(Location::Bucket(_)));
+    let bucket = if let Some(Location::Bucket(bucket)) = location { Some(bucket.clone()) } else { None };
     if is_drill {
-        return Ok(Restored { summary: summary + DRILL_NOTE, steps: drill_steps(config), reads_bucket });
+        return Ok(Restored { summary: summary + DRILL_NOTE, steps: drill_steps(config), bucket });
     }
     let mut steps = next_steps(&restored, &findings, config);
     if restored.has_certificates && !restored.has_lost_keys {
@@ -148,7 +150,7 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
                   `join --replace` and `recover` rotates them. If `cluster-cli` says that you are not logged in:\n";
         steps += &login_steps(&findings, config);
     }
-    Ok(Restored { summary: summary + REVOCATIONS_WARNING, steps, reads_bucket })
+    Ok(Restored { summary: summary + REVOCATIONS_WARNING, steps, bucket })
 }
 
 fn restore_hint(error: &bootstrap::Error, is_drill: bool) -> String {

@@ -7,6 +7,7 @@ use itertools::Itertools as _;
 use proto::admin::{Break, VerifyRequest, VerifyResponse};
 
 use crate::client::{BLOB_READ, CallOptions};
+use crate::cluster::Cluster;
 use crate::commands::listing;
 use crate::output::{Json, outln, units};
 use crate::{Client, CommonArgs, Failure, Progress};
@@ -54,8 +55,21 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
         return Err(Failure::usage(message, "specify a repository name or a prefix of complete path segments"));
     }
     options.common.output.print(&to_json(&report, options.deep), |_| summary(&report, options.deep) + "\n")?;
+    if report.unrepairable > 0
+        && let Ok(cluster) = options.common.endpoints.cluster().await
+        && let Some(restore) = running_restore(&cluster)
+    {
+        let hint = "the backup may have the missing blobs: run `cluster-cli wait --for synced`, and verify again";
+        return Err(Failure::failed(format!("the cluster is still {restore}"), hint));
+    }
     check_report(&report, options.repair)?;
     listing::require_current(&options.common.endpoints).await
+}
+
+/// The progress of a node that is still copying blobs from a backup.
+pub(super) fn running_restore(cluster: &Cluster) -> Option<&str> {
+    let mut warnings = cluster.members().filter_map(|entry| entry.node()).flat_map(|node| &node.warnings);
+    warnings.find(|warning| warning.code == "restore_running").map(|warning| warning.message.as_str())
 }
 
 /// Checks the repositories under `repo` without reading blob contents.

@@ -335,9 +335,8 @@ fn check_synced(cluster: &Cluster, scope: Option<&Scope>) -> Result<Option<Strin
         }
     }
     // Neither are the blobs that only a backup has.
-    let mut warnings = cluster.members().filter_map(|entry| entry.node()).flat_map(|node| &node.warnings);
-    if let Some(restore) = warnings.find(|warning| warning.code == "restore_running") {
-        return Ok(Some(restore.message.clone()));
+    if let Some(restore) = super::verify::running_restore(cluster) {
+        return Ok(Some(restore.to_owned()));
     }
     if cluster.is_checking_images() {
         return Ok(Some("the search for lost blobs has not finished".to_owned()));

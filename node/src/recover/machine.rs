@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use backup::Location;
+use blobs::BucketConfig;
 use consensus::bootstrap::BackupState;
 use domain::text::escape_lines;
 use itertools::Itertools as _;
@@ -192,11 +193,13 @@ fn install(machine: &Machine, planned: &NodeConfig, checks: &SetupArgs, key: &Ke
 }
 
 /// The service would otherwise lack the endpoint and the credentials with which this command has read a bucket.
-fn share_variables(machine: &Machine) -> Result<(), setup::Error> {
+fn share_variables(machine: &Machine, bucket: &BucketConfig) -> Result<(), setup::Error> {
     let file = machine.path.with_file_name("node.env");
     let lines = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .filter(|(name, _)| BUCKET_VARIABLES.iter().any(|prefix| name.starts_with(prefix)))
+        // Beside a credentials file, the secrets in the environment are for something else.
+        .filter(|(name, _)| bucket.credentials.is_none() || name.contains("ENDPOINT") || name.ends_with("REGION"))
         .map(|(name, value)| format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\"")))
         .join("");
     if !lines.is_empty() && !file.exists() {
@@ -207,7 +210,7 @@ fn share_variables(machine: &Machine) -> Result<(), setup::Error> {
 }
 
 /// Starts the service. Returns the first of the steps that are left to the operator.
-pub(crate) fn start(machine: Option<&Machine>, reads_bucket: bool) -> CommandResult<String> {
+pub(crate) fn start(machine: Option<&Machine>, bucket: Option<&BucketConfig>) -> CommandResult<String> {
     let Some((machine, config)) = machine.and_then(|machine| Some((machine, machine.current()?))) else {
         return Ok("next: start this node.\n".to_owned());
     };
@@ -215,9 +218,7 @@ pub(crate) fn start(machine: Option<&Machine>, reads_bucket: bool) -> CommandRes
         return Ok("next: start this node:\n".to_owned() + &step(&machine.start_command(), "here"));
     }
     let started = block_on(async {
-        if reads_bucket {
-            share_variables(machine)?;
-        }
+        bucket.iter().try_for_each(|bucket| share_variables(machine, bucket))?;
         machine.start(&config, true).await
     })?;
     let hint = "the restore is complete. Read `journalctl -u longshore`, and run `sudo systemctl restart longshore`";

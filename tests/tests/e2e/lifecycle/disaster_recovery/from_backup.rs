@@ -151,6 +151,8 @@ async fn practise_and_restore(mut site: Site, destination: &Path) {
     site.restart_paris().await;
     site.drill.await_status("cluster-cli status --json --endpoint 10.1.0.4:7000", "of 16 blobs").await;
     site.drill.await_status("cluster-cli status --check --endpoint 10.1.0.4:7000", "restoring blobs from").await;
+    let early = site.drill.attempt("owner", "cluster-cli verify").await.expect_err("blobs have no replica yet");
+    assert!(early.contains("wait --for synced"), "{early}");
     let is_pinned = || files_under(destination).iter().any(|file| file.to_string_lossy().contains(".pin"));
     assert!(is_pinned(), "pruning must spare the backup");
 
@@ -215,6 +217,8 @@ async fn restore_takes_the_newest_intact_backup_up_to_a_time() {
         site.drill.run("paris", &format!("{restore} --from backups --key-file backup.key {options}")).await;
         site.drill.start(0).await;
         site.drill.cluster.await_ready().await;
+        // The first restore rotates the keys that the second one brings back.
+        site.drill.follow("Log in again").await;
         site.cli("wait --for synced").await;
         site.cli("verify").await;
         site.pull(0, "team/app", "prod", seed).await;
