@@ -7,7 +7,7 @@ use tests::bucket::MinioServer;
 use tests::cluster::{Cluster, Options, Region, WAIT_TIMEOUT};
 use tests::environment::node_command;
 use tests::image::Image;
-use tests::layout::PARIS;
+use tests::layout::{Member, PARIS};
 use tests::operator::Operator;
 
 use crate::regions::deletion_guard::{await_output, back_up, run_offline};
@@ -70,7 +70,8 @@ async fn repeated_job_does_not_reset_the_node_again() {
 async fn restore_is_refused_while_any_member_uses_the_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
-    let mut options = Options { layout: PARIS.to_vec(), ..Options::default() }.with_short_failover_wait();
+    let layout = [PARIS[0], PARIS[1], PARIS[2], Member::new("paris", "spare")].to_vec();
+    let mut options = Options { layout, ..Options::default() }.with_short_failover_wait();
     options.settings.extend(server.settings("registry", "blobs"));
     let mut cluster = Cluster::start_with_spare(3, 1, options).await;
     push(&cluster, 0, 1).await;
@@ -127,7 +128,7 @@ async fn drill_leads_neither_clients_nor_the_cli_to_the_real_cluster() {
         command.current_dir(data.parent().expect("the directory of node.toml")).stdin(Stdio::null());
         command
     };
-    let real = cluster.regions[0].endpoint();
+    let real = cluster.regions[0].peer;
     let admin = format!("recover-admin someone --socket {}", cluster.regions[0].data().join("admin.sock").display());
     let token = String::from_utf8(cli(&admin).output().expect("cluster-cli runs").stdout).expect("UTF-8");
     assert!(cli(&format!("login {real} {}", token.trim())).output().expect("cluster-cli runs").status.success());
