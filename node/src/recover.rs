@@ -29,8 +29,8 @@ use crate::service_checks::former_nodes;
 use crate::{restore_source, seal};
 
 const REVOCATIONS_WARNING: &str = "warning: revocations since the backup are undone. Removed users, robots, operators \
-     and grants are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
-     `cluster-cli operator list`.\n";
+     and grants are back, and so are old passwords and deleted tags. Later blocks are gone. Review \
+     `cluster-cli access show`, `cluster-cli operator list` and `cluster-cli block list`.\n";
 const DRILL_NOTE: &str = "this is a drill: the node contacts nothing outside but its backup, keeps blobs only in \
      storage.data, and takes no backups. No region can join it.\n";
 

@@ -64,6 +64,14 @@ async fn older_export_moves_no_tag_back_unless_it_overwrites() {
     target.assert_serves("team/app", "prod", &image(1)).await;
 }
 
+async fn lose_and_restore(site: &mut Site, backup: &str) {
+    site.cluster.destroy(0);
+    run_offline(&site.cluster.regions[0], &["restore", backup, "--region", "paris"]);
+    site.cluster.restart(0);
+    site.cluster.await_pushable(&site.cluster.regions[0]).await;
+    site.cli.0 = format!("unix:{}", site.cluster.regions[0].data().join("admin.sock").display());
+}
+
 /// Blocks `team/app:bad`, loses everything, and returns the output of the import from an export of `prefix`.
 async fn restore_with_blocked_image(prefix: &str, is_export_newer: bool) -> (Site, String) {
     let mut site = Site::start_with(Options { allowed: vec![tests::logs::ANY_CODE], ..Options::default() }).await;
@@ -76,11 +84,7 @@ async fn restore_with_blocked_image(prefix: &str, is_export_newer: bool) -> (Sit
     site.export(&format!("{prefix} --output {export}")).await;
     assert!(!read_files(&export).contains_key(&blob_path(&image(2).manifest.digest)));
     let backup = if is_export_newer { earlier } else { back_up(&site.cluster, "later").await };
-    site.cluster.destroy(0);
-    run_offline(&site.cluster.regions[0], &["restore", &backup, "--region", "paris"]);
-    site.cluster.restart(0);
-    site.cluster.await_pushable(&site.cluster.regions[0]).await;
-    site.cli.0 = format!("unix:{}", site.cluster.regions[0].data().join("admin.sock").display());
+    lose_and_restore(&mut site, &backup).await;
     let printed = site.cli.run(&format!("import start restore --restore --from {export} --wait")).await;
     (site, printed)
 }
@@ -109,4 +113,19 @@ async fn restore_says_how_to_drop_a_blocked_image_without_layers() {
     site.cli.run("verify").await;
     site.assert_serves("team/app", "good", &image(1)).await;
     assert!(site.cli.run("block list").await.contains("poisoned"));
+}
+
+#[tokio::test]
+#[ignore = "runs by area"]
+async fn restore_names_the_blocks_that_the_backup_lacks() {
+    let mut site = Site::start_with(Options { allowed: vec![tests::logs::ANY_CODE], ..Options::default() }).await;
+    site.push("team/app", "good", &image(1)).await;
+    site.push("team/app", "bad", &image(2)).await;
+    let backup = back_up(&site.cluster, "backup").await;
+    site.cli.run("block create team/app:bad --reason poisoned").await;
+    let export = site.path("export");
+    site.export(&format!("/ --output {export}")).await;
+    lose_and_restore(&mut site, &backup).await;
+    let plan = site.cli.run(&format!("import start restore --restore --from {export} --dry-run --json")).await;
+    assert!(plan.contains(&format!("team/app@{} was blocked", image(2).manifest.digest)), "{plan}");
 }

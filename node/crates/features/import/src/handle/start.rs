@@ -30,6 +30,7 @@ use crate::tally::{self, LISTED_MAX, Tally, printable};
 const NOT_CREATED: domain::Revision = domain::Revision(u64::MAX);
 /// A listing that takes longer is left to the worker.
 const FIRST_LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+const LOST_BLOCKS_LISTED_MAX: usize = 100;
 pub(super) const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(55 * 60);
 /// How long `import start` and `import resume` compare the source before they proceed.
 pub(super) const PREVIEW_TIME_MAX: Duration = Duration::from_secs(8);
@@ -56,7 +57,11 @@ fn restore_notices(job: &Job, pass: &Pass) -> Result<Vec<String>, OperationError
     let notice =
         "the export is newer than the backup: tags follow the export, and the backup's other images are deleted";
     let decides_tags = !newer.iter().any(|(_, replay)| replay.contains(&own));
-    Ok(decides_tags.then(|| notice.to_owned()).into_iter().chain(overtaken).collect())
+    let lost = if decides_tags { pass.lost_blocks().map_err(unusable)? } else { Vec::new() };
+    let unblocked = lost.iter().take(LOST_BLOCKS_LISTED_MAX).map(|image| {
+        format!("{image} was blocked after the backup; to refuse another push of it, repeat `cluster-cli block create`")
+    });
+    Ok(decides_tags.then(|| notice.to_owned()).into_iter().chain(overtaken).chain(unblocked).collect())
 }
 
 /// True if the first pass may delete images, or move tags that the job has not set.

@@ -91,6 +91,21 @@ impl Pass {
             && self.view()?.block_within(repository, digest)?.is_some())
     }
 
+    /// The manifests that were blocked at the time of the export, and are not blocked here.
+    pub(crate) fn lost_blocks(&self) -> Result<Vec<String>, Failure> {
+        let view = self.view()?;
+        let mut lost = Vec::new();
+        for (name, digests) in self.source.provenance().iter().flat_map(|export| &export.blocked) {
+            let Ok(repository) = RepositoryName::parse(name) else { continue };
+            for digest in digests {
+                if view.block_within(&repository, *digest)?.is_none() {
+                    lost.push(format!("{repository}@{digest}"));
+                }
+            }
+        }
+        Ok(lost)
+    }
+
     pub(super) fn is_unfetched(&self, repository: &Repository, digest: &Digest) -> bool {
         let unfetched = self.source.provenance().and_then(|export| export.unfetched.get(repository.source.as_str()));
         unfetched.is_some_and(|unfetched| unfetched.contains(digest))
