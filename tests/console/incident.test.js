@@ -45,7 +45,7 @@ test("a base is blocked with the images that were built on it, and unblocked", a
   await follow(page, "prod-eu");
   await checkPage("Blocked");
   await follow(page, "payments/api:v7");
-  await checkPage("This image is blocked", REASON);
+  await checkPage("This image is blocked", REASON, "Replace it at prod-eu.");
   assert.equal(await page.getByRole("main").locator(".good, .command").count(), 0);
   await page.goto(`${paris.url}/payments/api`);
   await checkPage("Blocked", "Deployed at prod-eu");

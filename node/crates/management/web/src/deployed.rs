@@ -27,7 +27,13 @@ async fn reporters(request: PageRequest) -> Result<Page, Error> {
     let rows = html! { @for reporter in &found.items { (reporter_row(&request, reporter)) } };
     let explanation = "Retention keeps the images that a cluster reports. Repeat this command on a schedule:";
     let command = ui::command("kubectl get all -A -o json | cluster-cli deployed report prod-eu -f -");
-    let empty = ui::empty(Icon::SERVER, "No cluster reports its images", explanation, command);
+    let (title, explanation) = if request.api.may(api::Operation::ListReporters) {
+        ("No cluster reports its images", explanation.to_owned())
+    } else {
+        let others = "Lists of tags mark the images that other reporters run.";
+        ("You and your teams have no reporter", format!("{others} {explanation}"))
+    };
+    let empty = ui::empty(Icon::SERVER, title, &explanation, command);
     let body = ui::panel(html! {
         (ui::table_or(empty, "Reporters", &["Reporter", "State", ">Images", ">Last report", ""], rows))
         (ui::pager(&request, "after", found.next.as_deref()))

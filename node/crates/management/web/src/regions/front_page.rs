@@ -55,8 +55,7 @@ fn backups(status: &Status) -> Html {
     let rows = html! {
         @for (member, schedule) in schedules { tr { td { (member) } td { (health::backups::describe(schedule)) } } }
     };
-    let body = html! { p { (ui::sentence(&newest)) } (ui::table("Backups", &["Member", "Schedule"], rows)) };
-    ui::card("Backups", body)
+    ui::card_with("Backups", &ui::sentence(&newest), html! {}, ui::table("Backups", &["Member", "Schedule"], rows))
 }
 
 fn tone(status: &Status) -> Tone {

@@ -19,7 +19,8 @@ pub(crate) fn name(image: &FoundImage) -> Html {
         a.strong href=(ui::image_url(&image.repository, &image.digest)) { (ui::text(&image.repository)) }
         " " (ui::block_badge(&image.blocked, false))
         span.sub {
-            (ui::digest(&image.digest)) " " (ui::text(&image.tags.join(", ")))
+            (ui::digest(&image.digest))
+            @if !image.tags.is_empty() { " · tagged " (ui::text(&image.tags.join(", "))) }
             @if image.has_more_tags { " and more" }
         }
     }

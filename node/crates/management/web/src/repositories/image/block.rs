@@ -1,7 +1,7 @@
 //! The notice on a blocked image, and the buttons that block and unblock an image.
 
 use admin::types::{ImageSummary, ShowImageResponse};
-use health::images::{describe_deployments, image_name};
+use health::images::image_name;
 use maud::{Html, html};
 
 use crate::{PageRequest, Tone, ui};
@@ -12,6 +12,8 @@ pub(super) fn notice(request: &PageRequest, shown: &ShowImageResponse, image: &I
     if !is_blocked && !image.partly_blocked {
         return html! {};
     }
+    let current = shown.deployed.iter().filter(|deployment| deployment.protected_for_ms.is_none());
+    let running = Vec::from_iter(current.map(|deployment| deployment.reporter.as_str()));
     html! {
         div.notice.(Tone::BAD.class) #blocked {
             (Tone::BAD.icon())
@@ -30,11 +32,8 @@ pub(super) fn notice(request: &PageRequest, shown: &ShowImageResponse, image: &I
                     p.strong { "Part of this image is blocked" }
                     p { "Clients cannot pull the blocked images in this index." }
                 }
-                @if shown.deployed.iter().any(|deployment| deployment.protected_for_ms.is_none()) {
-                    p {
-                        "A block stops no running container. Replace it at: "
-                        (ui::text(&describe_deployments(&shown.deployed)))
-                    }
+                @if !running.is_empty() {
+                    p { "A block stops no running container. Replace it at " (ui::text(&running.join(", "))) "." }
                 }
             }
         }
