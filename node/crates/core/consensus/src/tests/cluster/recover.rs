@@ -137,7 +137,7 @@ async fn cluster_is_restored_from_backup() {
     bytes[middle] ^= 1;
     std::fs::write(&corrupt, bytes).unwrap();
     let error = restore(&nodes[2], &corrupt, "r3").unwrap_err();
-    assert!(matches!(&error, bootstrap::Error::Refused { detail } if detail.contains("hash")), "{error:?}");
+    assert!(matches!(&error, bootstrap::Error::Refused { detail } if detail.contains("corrupt")), "{error:?}");
     let error = restore(&nodes[2], &backup, "r9").unwrap_err();
     assert!(matches!(&error, bootstrap::Error::Refused { detail } if detail.contains("r1, r2, r3")), "{error:?}");
     let error = restore(&nodes[2], &backup, "r1").unwrap_err();
