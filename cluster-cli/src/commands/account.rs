@@ -45,7 +45,7 @@ pub(crate) async fn refusals(Refusals { namespace, limit, common }: Refusals) ->
     };
     let note = if page["next"].is_string() { "\nThe list stops at --limit.\n" } else { "" };
     output.print(&page, |_| match items(&page["items"]) {
-        [] => "no refused pushes or pulls found\n".to_owned(),
+        [] => "no refusals found\n".to_owned(),
         refusals => refusals.iter().map(render_refusal).join("\n") + note,
     })?;
     listing::warn_if_stale(&endpoints).await;

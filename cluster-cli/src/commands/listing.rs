@@ -87,8 +87,10 @@ impl ListOptions {
         check: impl FnOnce(&T) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let all = self.print_pages(request, rpc, render).await?;
-        require_current(&self.common.endpoints).await?;
-        check(&all)
+        let checked = check(&all);
+        // The regions whose absence costs the quorum are still named.
+        let gaps = checked.as_ref().err().map(|failure| failure.details.clone()).unwrap_or_default();
+        require_current(&self.common.endpoints).await.map_err(|failure| failure.with_details(gaps)).and(checked)
     }
 
     async fn print_pages<Q: Clone, T: Paged>(

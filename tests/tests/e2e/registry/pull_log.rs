@@ -58,5 +58,14 @@ async fn pulls_of_all_members_are_listed_or_the_member_is_named() {
     cluster.destroy(2);
     cluster.rejoin(2, 0).await;
     await_answer(&operator, 1, &["paris paris"], &["paris-2 shorter", "tokyo removed"]).await;
+
+    cluster.kill(1);
+    cluster.kill(2);
+    wait::until("the members to be named without a quorum", WAIT_TIMEOUT, || async {
+        let (code, errors) = operator.exit_code_and_errors(COMMAND).await;
+        let is_named = code == Some(3) && errors.contains("has no quorum") && errors.contains("tokyo did not answer");
+        if is_named { Ok(()) } else { Err(errors) }
+    })
+    .await;
     cluster.finish().await;
 }
