@@ -47,5 +47,16 @@ did "pull by tag and by digest"
 forget
 behind_burst "$repository" ctr images pull --user "$LOGIN:$LOGIN_SECRET" --all-platforms --snapshotter native "$here:both"
 
+"$CLUSTER_CLI" block create "$repository:again" --reason test --endpoint "$PEER" >/dev/null
+refused "a pull of a blocked image" 403 ctr images pull --user "$LOGIN:$LOGIN_SECRET" --snapshotter native "$here:again"
+layout "$SCRATCH/fix" amd64
+fix=$(digest_of "$SCRATCH/fix")
+tar -C "$SCRATCH/fix" -cf "$SCRATCH/fix.tar" .
+ctr images import --all-platforms --digests --base-name imported "$SCRATCH/fix.tar" >/dev/null
+ctr images push --user "$LOGIN:$LOGIN_SECRET" "$here:again" "imported@$fix" >/dev/null
+cmp <(raw "$repository" again) "$SCRATCH/fix/blobs/sha256/${fix#sha256:}"
+"$CLUSTER_CLI" block remove "$digest" --yes --endpoint "$PEER" >/dev/null
+did "push of a fix to a blocked tag"
+
 anonymous() { forget && ctr images pull --all-platforms --snapshotter native "$1/$repository:both"; }
 without_login "$repository" anonymous

@@ -1,6 +1,7 @@
 //! Tests of eviction. A blob has about 1,000 bytes, and a manifest 10.
 
 use super::{add_upstream, cache, index, with_cache};
+use crate::apply::tests::blocks::{block, unblock};
 use crate::apply::tests::fixture::{Fixture, digest, policy, put, repo, store_id, subject, tag};
 use crate::command::{Command, Eviction, PutManifest, RemoteChange, SetPolicy};
 use crate::rows::{EvictionLimits, Quota, Retention, Upstream};
@@ -269,7 +270,10 @@ fn blocked_image_is_not_evicted() {
     let mut fixture = three_images();
     set_limits(&mut fixture, Some(2_500), None);
     let earlier = plan(&fixture);
-    fixture.run_ok(crate::apply::tests::blocks::block(101));
+    fixture.run_ok(block(101));
     execute(&mut fixture, earlier);
-    assert_eq!(shrink_to(&mut fixture, 1), [101]);
+    // The image that was used last always stays.
+    assert_eq!(shrink_to(&mut fixture, 1), [101, 103]);
+    fixture.run_ok(unblock(101));
+    assert_eq!(shrink_to(&mut fixture, 1), [103]);
 }
