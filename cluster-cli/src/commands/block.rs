@@ -107,7 +107,14 @@ fn render(request: &SetBlockRequest, response: &SetBlockResponse, colour: bool) 
         (false, false) => "These have not heard yet, and follow when they are in contact again:\n",
         (false, true) => "These would not hear until they are in contact again:\n",
     };
-    text + &listing::facts(&pending) + if request.remove { "" } else { MIRROR_NOTE }
+    text += &listing::facts(&pending);
+    if request.remove {
+        return text;
+    }
+    if !response.layers.is_empty() && !response.pending_sites.is_empty() {
+        text += "An edge site with an earlier release blocks layers only after its upgrade.\n";
+    }
+    text + "\n" + MIRROR_NOTE
 }
 
 fn place_row(image: &FoundImage) -> Vec<Cell> {

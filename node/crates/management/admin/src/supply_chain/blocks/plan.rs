@@ -168,7 +168,12 @@ pub(super) fn remove(view: &View, target: Target) -> Result<Plan<SetBlockRespons
     let other = describe_other(view, &blocks, &target)?;
     let Some(((digest, import), block)) = removed else {
         let message = format!("{} has no block of its own", target.digest);
-        return Err(Error::not_found(message, other.unwrap_or_else(|| "see `cluster-cli block list`".to_owned())));
+        return Err(match other {
+            Some(other) => {
+                Error::not_found(format!("{message}, but {other}"), "remove that block where it was created")
+            }
+            None => Error::not_found(message, "see `cluster-cli block list`"),
+        });
     };
     let layers = BTreeSet::from_iter(block.layers.iter().copied());
     let coverage = Coverage::find(view, digest, &block.parts.iter().copied().collect(), &layers)?;
