@@ -27,6 +27,7 @@ use crate::report::{Row, number, print_rows, summary};
 use crate::tools::{self, COMMAND_TIMEOUT, announce};
 
 const BUCKET: &str = "bench";
+const KEY_FILE: &str = "bench.key";
 const LAYERS: u64 = 4;
 const NEW_IMAGES: u64 = 10;
 const LOADS: [(&str, &str); 2] = [
@@ -74,6 +75,9 @@ impl Store {
         let values = self.server.settings_via(address, BUCKET, "backups").into_iter().map(|(_, value)| value);
         let mut settings = Vec::from_iter(keys.into_iter().zip(values));
         settings.push(("backup.interval", quoted(format!("{}s", interval.as_secs()))));
+        let key = cluster.directory().join(KEY_FILE);
+        fs::write(&key, "0123456789abcdef".repeat(4)).expect("the temporary directory is writable");
+        settings.push(("backup.key_file", quoted(key.display())));
         cluster.configure(0, &settings);
         cluster.restart(0);
         cluster.await_ready().await;
@@ -234,6 +238,7 @@ async fn first_pull_after_restore(cluster: &mut Cluster, store: &Store) -> Resul
     let mut command = Command::new(&binaries().node);
     isolate(command.as_std_mut()).args(["restore", "--region", region.name, "--from"]);
     command.arg(format!("s3://{BUCKET}/backups")).arg("--config").arg(cluster.directory().join("restored.toml"));
+    command.arg("--key-file").arg(cluster.directory().join(KEY_FILE));
     let values = store.server.settings_via(store.server.address(), BUCKET, "backups").into_iter().skip(1);
     let access = ["backup.bucket_endpoint", "backup.bucket_credentials"].into_iter().zip(values.map(|(_, it)| it));
     let own = [("storage.data", quoted(region.data().display())), ("peer.listen", quoted(region.peer))];
