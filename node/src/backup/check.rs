@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use backup::{BlobList, BlobRef, Condition, StoredBackup};
-use consensus::bootstrap::{BackupState, read_sealed_keys};
+use consensus::bootstrap::{BackupState, read_local_node, read_sealed_keys};
 use domain::repository::prefix_argument;
 use domain::text::escape;
 use health::units::{bytes, count};
@@ -19,7 +19,11 @@ const OTHER_BACKUP_HINT: &str = "check another backup with --name; `longshore-no
 
 /// Checks the named backup, or the newest complete one. `reads_data` reads every byte of its blobs.
 pub(crate) fn check(config: &Config, name: Option<&str>, reads_data: bool) -> CommandResult {
-    let listing = Listing::read(config)?;
+    let mut listing = Listing::read(config)?;
+    // The command also works on a machine that is no member, or whose data is damaged.
+    if let (None, Ok(Some(node))) = (name, read_local_node(&config.storage.data)) {
+        listing.keep_cluster(node.cluster)?;
+    }
     let candidates = listing.candidates(name)?;
     let newest = candidates[0];
     let complete = candidates.into_iter().find(|backup| backup.is_complete()).filter(|_| config.backup.blobs);

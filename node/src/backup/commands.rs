@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use backup::{Destination, Location, StoredBackup};
+use domain::ClusterId;
 use domain::text::escape;
 
 use crate::config::{Config, describe_io_error};
@@ -28,6 +29,16 @@ impl Listing {
         let destination = Destination::open(&location).map_err(failed)?;
         let backups = destination.backups().map_err(failed)?;
         Ok(Listing { location, destination, backups })
+    }
+
+    /// Leaves out the other clusters that share the destination.
+    pub(super) fn keep_cluster(&mut self, cluster: ClusterId) -> CommandResult {
+        self.backups.retain(|backup| backup.name.as_ref().is_some_and(|name| name.series.cluster == cluster));
+        if self.backups.is_empty() {
+            let message = format!("{} holds no backup of this node's cluster", self.location);
+            return Err(fail(message, "`cluster-cli status` says why; to check another cluster's backup, add --name"));
+        }
+        Ok(())
     }
 
     /// The named backup, or all of them, newest first. The result is never empty.

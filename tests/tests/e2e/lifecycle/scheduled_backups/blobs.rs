@@ -76,6 +76,8 @@ async fn layers_are_stored_repaired_and_pruned() {
     })
     .await;
     drill.cluster.stop(0).await;
+    let of_other_cluster = format!("longshore-oslo-20990101T000000Z-{}-1-000001.backup", "ab".repeat(16));
+    fs::write(path(&drill, &of_other_cluster), "").expect("the directory is writable");
     let printed = drill.run("paris", CHECK).await;
     assert!(printed.contains("blobs: 4 of 4 intact"), "{printed}");
     drill.cluster.finish().await;
