@@ -5,6 +5,7 @@ mod kubernetes;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use domain::encoding;
@@ -18,6 +19,7 @@ use workloads::Images;
 
 use self::api_server::InCluster;
 use self::kubernetes::Workloads;
+use crate::client::CallOptions;
 use crate::commands::listing::{self, ListOptions};
 use crate::failure::describe_io_error;
 use crate::output::table::Style;
@@ -127,14 +129,17 @@ async fn report(options: DeployedReport) -> Result<(), Failure> {
         let message = "no object that the service account may list names an image; nothing was changed";
         return Err(Failure::failed(message, "check the service account's ClusterRole"));
     }
-    let mut response = common.endpoints.call(WRITE, &request, Client::report_deployments).await?;
+    // A busy node gets a millisecond more to look up each name.
+    let deadline = WRITE.deadline + Duration::from_millis(request.images.len() as u64);
+    let call = CallOptions { deadline, ..WRITE };
+    let mut response = common.endpoints.call(call, &request, Client::report_deployments).await?;
     for _ in 0..REQUESTS_MAX {
         if response.remaining == 0 {
             warn(&response.warnings);
             common.output.print(&response, |_| render_report(&response, dry_run))?;
             return require_permission(&response);
         }
-        let next = common.endpoints.call(WRITE, &request, Client::report_deployments).await?;
+        let next = common.endpoints.call(call, &request, Client::report_deployments).await?;
         (response.revision, response.remaining) = (next.revision, next.remaining);
     }
     Err(unfinished())
@@ -154,9 +159,10 @@ fn combine(mut images: Images, workloads: Workloads) -> ReportDeploymentsRequest
 
 fn require_permission(response: &ReportDeploymentsResponse) -> Result<(), Failure> {
     let Some(first) = response.denied.iter().flat_map(|denied| &denied.names).next() else { return Ok(()) };
+    let (account, _) = response.reporter.rsplit_once('/').unwrap_or_default();
     Err(Failure::failed(
         format!("the account may no longer report {first}, so newly deployed images there are not protected"),
-        "ask an admin of the namespace to run `cluster-cli grant ACCOUNT report PREFIX`",
+        format!("ask an admin of the namespace to run `cluster-cli grant {account} report {first}`"),
     ))
 }
 
