@@ -6,7 +6,6 @@ use health::images::describe_deployments;
 use proto::admin::{FoundImage, ListBlocksRequest, ListBlocksResponse, SetBlockRequest, SetBlockResponse};
 
 use crate::commands::listing::{self, ListOptions};
-use crate::commands::scan::find::last_uses;
 use crate::output::units;
 use crate::output::{Cell, table, warn};
 use crate::{Client, CommonArgs, Exit, Failure, WRITE};
@@ -121,7 +120,7 @@ fn place_row(image: &FoundImage) -> Vec<Cell> {
     vec![
         format!("{}@{}", image.repository, image.digest).into(),
         listing::names(&image.tags, image.has_more_tags).into(),
-        Cell::or_dash(&last_uses(image)),
+        Cell::or_dash(&listing::last_uses(image)),
         Cell::or_dash(&describe_deployments(&image.deployed)),
     ]
 }

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use health::images::{ImageState, block_label, summarize_deployments};
-use proto::admin::{self, ContentSize, ImageSummary, QuotaUsage};
+use itertools::Itertools as _;
+use proto::admin::{self, ContentSize, FoundImage, ImageSummary, QuotaUsage};
 use serde::Serialize;
 use tonic::Status;
 
@@ -141,6 +142,10 @@ pub(super) fn prefix(text: &str) -> Result<String, String> {
 pub(super) fn facts(facts: &[(&str, String)]) -> String {
     let line = |(label, value): &(&str, String)| format!("  {label:<13} {}\n", domain::text::escape(value));
     facts.iter().filter(|(_, value)| !value.is_empty()).map(line).collect()
+}
+
+pub(super) fn last_uses(image: &FoundImage) -> String {
+    image.used.iter().map(|last| format!("{} {}", last.region, time(last.last_used_at_ms))).join(", ")
 }
 
 pub(super) fn time(at_ms: u64) -> String {

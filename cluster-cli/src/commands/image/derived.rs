@@ -4,7 +4,6 @@ use health::images::describe_deployments;
 use proto::admin::{FoundImage, ListDerivedImagesRequest, ListDerivedImagesResponse};
 
 use crate::commands::listing::{self, ListOptions};
-use crate::commands::scan::find::last_uses;
 use crate::output::{Cell, Style, table};
 use crate::{Client, Exit, Failure};
 
@@ -36,7 +35,7 @@ fn row(image: &FoundImage) -> Vec<Cell> {
     vec![
         format!("{}@{}", image.repository, image.digest).into(),
         listing::names(&image.tags, image.has_more_tags).into(),
-        Cell::or_dash(&last_uses(image)),
+        Cell::or_dash(&listing::last_uses(image)),
         Cell::or_dash(&describe_deployments(&image.deployed)),
         if image.blocked.is_empty() { "not blocked".into() } else { Cell::styled("blocked", Style::Bad) },
     ]

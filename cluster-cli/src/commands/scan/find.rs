@@ -4,7 +4,6 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use domain::RegionName;
 use health::images::describe_deployments;
-use itertools::Itertools as _;
 use proto::admin::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage, ScanCoverage};
 
 use super::report::severity_cell;
@@ -99,10 +98,6 @@ fn render(response: &FindImagesResponse, colour: bool) -> String {
     format!("{found}{}\n", response.summary)
 }
 
-pub(crate) fn last_uses(image: &FoundImage) -> String {
-    image.used.iter().map(|last| format!("{} {}", last.region, listing::time(last.last_used_at_ms))).join(", ")
-}
-
 fn row(image: &FoundImage, found: &FoundPackage) -> Vec<Cell> {
     vec![
         format!("{}@{}", image.repository, image.digest).into(),
@@ -111,7 +106,7 @@ fn row(image: &FoundImage, found: &FoundPackage) -> Vec<Cell> {
         Cell::or_dash(&found.version),
         Cell::or_dash(&found.fixed_version),
         if found.severity.is_empty() { DASH.into() } else { severity_cell(&found.severity, found.excepted) },
-        Cell::or_dash(&last_uses(image)),
+        Cell::or_dash(&listing::last_uses(image)),
         Cell::or_dash(&describe_deployments(&image.deployed)),
     ]
 }

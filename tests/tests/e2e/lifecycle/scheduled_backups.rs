@@ -96,7 +96,7 @@ async fn await_fresh_backup(drill: &Drill) {
     }
 }
 
-/// Deletes the metadata of paris, restores its newest backup, and checks that the new incarnation keeps the old backups.
+/// Deletes the metadata of paris, restores its newest backup, and checks that the new incarnation keeps the older ones.
 async fn restore(drill: &mut Drill) {
     drill.run("paris", "longshore-node reset --yes --config node.toml").await;
     let before = list(drill, "paris").await;

@@ -29,6 +29,7 @@ mod events;
 pub(crate) mod expiry;
 pub(crate) mod gates;
 mod gc;
+pub(crate) mod graph;
 mod identity;
 pub(crate) mod immutability;
 mod legacy;

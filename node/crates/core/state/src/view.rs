@@ -322,7 +322,7 @@ impl View {
     }
     /// True for an index that lists referrers, some of which may have been deleted.
     pub fn is_referrers_list(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(crate::apply::trash::graph::Graph { state: &self.rows, repository }.is_referrers_list(digest)?)
+        Ok(crate::apply::graph::Graph { state: &self.rows, repository }.is_referrers_list(digest)?)
     }
     /// True for a referrers list with an entry that is deleted or blocked. Other registries and tools refuse it.
     pub fn is_outdated_list(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
+use boxed::boxed;
 use domain::Digest;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
@@ -18,6 +19,7 @@ pub(crate) const BLOBS_IN_FLIGHT: usize = 16;
 
 impl Destination {
     /// Returns the blobs that are damaged or missing. Compares only sizes, unless `reads_data`.
+    #[boxed]
     pub async fn check_blobs(&self, list: &BlobList, reads_data: bool) -> io::Result<Vec<(BlobRef, Condition)>> {
         let throttle = &Throttle::default();
         let check = |index: usize| async move {

@@ -9,8 +9,8 @@ use domain::site::is_site_name;
 use domain::{Digest, Reference, RepositoryName, Tag};
 
 use super::attached_tags::{attached_image, companion_subject};
+use super::graph::Graph;
 use super::immutability::{ANCESTORS_MAX, is_signature, is_signature_tag};
-use super::trash::graph::Graph;
 use super::validate_put::CurrentTags;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{DeploymentReport, ImageName, PutManifest};

@@ -7,9 +7,9 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::attached_tags::attached_image;
 use super::deployments::Deployments;
+use super::graph::Graph;
 use super::retention::{RetentionEvaluator, is_referenced};
 use super::tag_rank::{Rank, last_push};
-use super::trash::graph::Graph;
 use super::{ApplyContext, ApplyError, require};
 use crate::command::ExpireRequest;
 use crate::level::SAFE_DEFAULTS_LEVEL;

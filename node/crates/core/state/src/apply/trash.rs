@@ -6,7 +6,6 @@
 //!   placement and decommissioning, but not for pulls or mounts. For quotas, see [`super::team_trash`].
 
 mod entries;
-pub(crate) mod graph;
 pub(crate) mod jobs;
 pub(crate) mod permanent;
 mod removal;
@@ -23,6 +22,7 @@ use self::removal::RemovalPlan;
 use self::restore::{RestorePlan, TagAge};
 use self::selection::Selection;
 use super::deployments::Deployments;
+use super::graph::RELATED_MAX;
 use super::immutability::Immutability;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::TrashChange;
@@ -169,7 +169,7 @@ impl ApplyContext<'_> {
         self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
         let (digest, graph) = (self.live_target(repository, reference)?, self.graph(repository));
         let row = self.state.manifest(repository, &digest)?.ok_or(Refusal::UnknownManifest)?;
-        for parent in graph.live_parents(&digest, graph::RELATED_MAX)? {
+        for parent in graph.live_parents(&digest, RELATED_MAX)? {
             if self.meta.format_level < IN_USE_LEVEL || !graph.is_referrers_list(&parent)? {
                 return Err(Refusal::Referenced.into());
             }

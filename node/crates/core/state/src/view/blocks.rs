@@ -8,7 +8,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
 use crate::apply::gates::blocks::EXTENDED_MAX;
-use crate::apply::trash::graph::Graph;
+use crate::apply::graph::Graph;
 use crate::command::GateChange;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::rows::{ActiveBlock, Block, ImageParts};

@@ -8,7 +8,7 @@ use domain::{Digest, Reference, RepositoryName, Tag};
 use super::{Error, View};
 use crate::apply::deployment_refusal;
 use crate::apply::deployments::{Deployments, Reporters};
-use crate::apply::trash::graph::Graph;
+use crate::apply::graph::Graph;
 use crate::command::ImageName;
 use crate::outcome::Refusal;
 use crate::rows::{Deployment, DeploymentEntry, Reporter};

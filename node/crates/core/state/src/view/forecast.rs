@@ -10,7 +10,7 @@ use super::retention::{RetentionScan, scan_retention};
 use super::{Error, View};
 use crate::access::covers;
 use crate::apply::apply;
-use crate::apply::trash::graph::Graph;
+use crate::apply::graph::Graph;
 use crate::command::{Command, Eviction, EvictionRule, Proposal, ProposalSource, RemoteChange, TrashChange};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EvictionLimits, RemovedItem};

@@ -8,7 +8,7 @@ use kv::database::Snapshot;
 use super::{Error, View};
 use crate::apply::attached_tags::companion_subject;
 use crate::apply::deployments::Deployments;
-use crate::apply::trash::graph::Graph;
+use crate::apply::graph::Graph;
 use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::selection::is_separate_attachment;
 use crate::apply::trash::{KeepReason, expired_items, jobs, keep_reason};

@@ -9,7 +9,7 @@ use domain::Digest;
 use pull_log::{Image, Position, Pull, Query};
 use tokio_util::sync::CancellationToken;
 
-use crate::resources::paging::page_size;
+use crate::paging::page_limit;
 use crate::types::{PullLogEntry, PullLogRemoval, PullRecord, ReadPullLogRequest, ReadPullLogResponse};
 use crate::{Error, Services};
 
@@ -56,7 +56,7 @@ fn to_query(request: ReadPullLogRequest, node: u64) -> Result<Query, Error> {
         account: Some(account).filter(|account| !account.is_empty()),
         since_ms,
         before: Cursor::parse_after(&after)?.map(|cursor| cursor.position_at(node)),
-        limit: page_size(Some(limit)),
+        limit: page_limit(limit)?,
     })
 }
 

@@ -2,8 +2,8 @@
 
 use domain::{Digest, RepositoryName, Tag};
 
-use super::graph::{Graph, RELATED_MAX};
 use crate::apply::ApplyContext;
+use crate::apply::graph::{Graph, RELATED_MAX};
 use crate::apply::tag_rank::last_push;
 use crate::apply::team_trash::counters_for;
 use crate::command::{Command, Ingest};

@@ -5,9 +5,9 @@
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use super::graph::Graph;
 use super::removal::RemovalPlan;
 use super::restore::{RestorePlan, TagAge};
+use crate::apply::graph::Graph;
 use crate::apply::immutability::Immutability;
 use crate::apply::tag_rank::last_push;
 use crate::apply::{ApplyContext, ApplyError, into_refusal};

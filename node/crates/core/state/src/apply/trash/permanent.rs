@@ -8,9 +8,9 @@ use std::ops::Bound;
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use super::graph::Graph;
 use super::jobs::STEP_COST;
 use crate::apply::ApplyContext;
+use crate::apply::graph::Graph;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::table::cluster::Marker;
 use crate::table::content::{BodyRow, TagMoveRow};

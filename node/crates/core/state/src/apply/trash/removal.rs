@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use super::graph::{Graph, Node};
 use crate::apply::ApplyContext;
 use crate::apply::attached_tags::attached_image;
+use crate::apply::graph::{Graph, Node};
 use crate::apply::tag_rank::last_push;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::rows::{BlobEntry, Deletion, RemovedItem, TagGlobs, TagRow, TrashReport};

@@ -7,10 +7,10 @@ use domain::event::Kind;
 use domain::manifest::Subject;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use super::graph::{Graph, Node};
 use super::selection::Selection;
 use crate::apply::gates::images::{Images, Restoring};
 use crate::apply::gates::promotion::Promotions;
+use crate::apply::graph::{Graph, Node};
 use crate::apply::validate_put::{ResolvedChild, ValidatedPut};
 use crate::apply::{ApplyContext, ApplyError, quota};
 use crate::command::{Evidence, PutManifest};

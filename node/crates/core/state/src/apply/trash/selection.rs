@@ -6,8 +6,8 @@
 use domain::reference::is_referrers_list;
 use domain::{Digest, Revision, Tag};
 
-use super::graph::{Graph, Node};
 use crate::apply::attached_tags::companion_subject;
+use crate::apply::graph::{Graph, Node};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::table::Error;
 use crate::table::read::ReadState;
