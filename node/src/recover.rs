@@ -106,7 +106,7 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
     if let (Key::Unset, Some(file)) = (&key, config.backup.key_file.as_ref().filter(|file| file.exists()))
         && origin.is_some()
     {
-        key = Key::read_file(file)?;
+        key = Key::read_configured(file)?;
     }
     if is_drill {
         config.enter_drill();

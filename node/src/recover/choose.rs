@@ -162,7 +162,7 @@ pub(super) fn choose(
 
 fn may_stand_in(older: &StoredBackup, newest: &StoredBackup, key: &Key) -> bool {
     let Some((older, newest)) = older.name.as_ref().zip(newest.name.as_ref()) else { return false };
-    matches!(key, Key::File(..))
+    matches!(key, Key::File(..) | Key::Configured(..))
         && older.series.incarnation == newest.series.incarnation
         && newest.unix_seconds.saturating_sub(older.unix_seconds) <= KEY_FALLBACK_SECONDS_MAX
 }
