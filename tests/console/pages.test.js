@@ -7,7 +7,7 @@ import { Browser, findProblems } from "./support/browser.js";
 import { Cluster } from "./support/cluster.js";
 import { fill, FILLED_PAGES, PAGES } from "./support/demo.js";
 
-const PAGES_MAX = 150;
+const PAGES_MAX = 140;
 const MARKUP = `"><img id=injected src=x onerror=alert(1)><script>alert(2)</script>`;
 /** Pages that the links must reach. Most of them are linked only if the example content has something to show there. */
 const LINKED = [
