@@ -98,7 +98,11 @@ impl Exchange {
 pub(crate) async fn assert_serves(commit: &str, registry: &Registry) {
     let reads = StoredData::of(commit).reads;
     assert!(reads.len() > 20);
-    for read in &reads {
+    for mut read in reads {
+        // The release served the config and the layer of its blocked image.
+        if read.path.starts_with("/v2/poisoned/blobs/") {
+            read = Exchange { status: 403, headers: Vec::new(), digest: None, json: None, fields: Vec::new(), ..read };
+        }
         wait::until("the stored data", WAIT_TIMEOUT, || read.replay(registry)).await;
     }
 }
