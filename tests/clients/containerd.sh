@@ -47,7 +47,7 @@ did "pull by tag and by digest"
 forget
 behind_burst "$repository" ctr images pull --user "$LOGIN:$LOGIN_SECRET" --all-platforms --snapshotter native "$here:both"
 
-"$CLUSTER_CLI" block create "$repository:again" --reason test --endpoint "$PEER" >/dev/null
+wait_for 60 "a confirmed block" "$CLUSTER_CLI" block create "$repository:again" --reason test --endpoint "$PEER"
 refused "a pull of a blocked image" 403 ctr images pull --user "$LOGIN:$LOGIN_SECRET" --snapshotter native "$here:again"
 layout "$SCRATCH/fix" amd64
 fix=$(digest_of "$SCRATCH/fix")
