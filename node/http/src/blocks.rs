@@ -9,7 +9,7 @@ use super::{RequestContext, header_names};
 
 /// Fails if the manifest is blocked.
 ///
-/// containerd and BuildKit begin a push with a HEAD of the tag, and give up after 403. They get 404 instead.
+/// containerd and BuildKit begin a push with a HEAD of the tag, and stop after 403. They get 404 instead.
 pub(super) async fn check_manifest(
     request: &RequestContext,
     name: &RepositoryName,

@@ -241,9 +241,9 @@ async fn block_of_a_layer_lists_its_images_and_needs_consent() {
     push(&fixture, "web/app:v1", &image(1, &[1, 2])).await;
     push(&fixture, "shop/api:v2", &image_of(2, &[layer(3), layer(2), empty_layer()])).await;
     push(&fixture, "shop/api:clean", &image(3, &[1])).await;
-    let asking = fixture.owner.client().clone().with_accepted_risks(Some(Vec::new()));
-    asking.set_block(creation(&layer(2).digest(), false)).await.unwrap();
-    let plan = asking.change().unwrap().clone();
+    let client = fixture.owner.client().clone().with_accepted_risks(Some(Vec::new()));
+    client.set_block(creation(&layer(2).digest(), false)).await.unwrap();
+    let plan = client.change().unwrap().clone();
     let shown = format!("{plan:?}");
     assert!(
         plan.needs_consent && shown.contains("web/app@") && shown.contains("(v2)") && !shown.contains("clean"),

@@ -41,7 +41,7 @@ struct Garbage {
     orphans: HashSet<ListName>,
     /// With their sizes.
     blobs: BTreeMap<Digest, u64>,
-    /// The lists whose blobs have been taken out of `blobs`.
+    /// The lists whose blobs have been moved out of `blobs`.
     subtracted: HashSet<ListName>,
 }
 

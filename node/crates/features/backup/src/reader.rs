@@ -96,7 +96,7 @@ impl Destination {
         Ok(self.probe_blob(blob)? == Condition::Intact)
     }
 
-    /// Judges a blob by the sizes of its copies.
+    /// Checks a blob by the sizes of its copies.
     pub(crate) fn probe_blob(&self, blob: &BlobRef) -> io::Result<Condition> {
         self.find_copies(blob).map(|_| Condition::Intact).or_else(Condition::from_error)
     }

@@ -58,7 +58,7 @@ pub(crate) async fn find_source(fetcher: &Fetcher, digest: Digest) -> Result<(),
         }
         let size = info.blob.as_ref().ok_or(FetchError::NoHolder { digest })?.size;
         let Some(source) = choose(fetcher, &info, &failover, Purpose::Urgent) else {
-            return Err(give_up(fetcher, digest, &info, &failover));
+            return Err(final_error(fetcher, digest, &info, &failover));
         };
         match read_directly(fetcher, source, request, size, Priority::Urgent).await {
             Ok(_) => return Ok(()),
@@ -68,7 +68,7 @@ pub(crate) async fn find_source(fetcher: &Fetcher, digest: Digest) -> Result<(),
 }
 
 /// The error once no source is left.
-pub(super) fn give_up(fetcher: &Fetcher, digest: Digest, info: &BlobInfo, failover: &Failover) -> FetchError {
+pub(super) fn final_error(fetcher: &Fetcher, digest: Digest, info: &BlobInfo, failover: &Failover) -> FetchError {
     if info.holders.is_empty() && failover.has_only_bad_replicas() {
         return FetchError::NoHolder { digest };
     }

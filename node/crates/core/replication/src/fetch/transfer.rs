@@ -82,7 +82,7 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         let (info, _) = fetcher.health.blob_info(&digest)?;
         fetch.set_wanted(info.is_wanted());
         let Some(source) = choose_source(fetcher, fetch, &info, &failover, is_old, preferred).await else {
-            let failed = backups::give_up(fetcher, digest, &info, &failover);
+            let failed = backups::final_error(fetcher, digest, &info, &failover);
             let may_recover = !matches!(failed, FetchError::NoHolder { .. });
             let Some(pause) = failover.next_round(may_recover && fetch.written() > 0) else { return Err(failed) };
             tokio::time::sleep(pause).await;

@@ -65,8 +65,8 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    fn record(&self, verb: &str, name: &str) -> &Directory {
-        let call = format!("{verb} {name}");
+    fn record(&self, operation: &str, name: &str) -> &Directory {
+        let call = format!("{operation} {name}");
         if let Some(hook) = self.hook.lock().as_mut() {
             hook(&call);
         }

@@ -107,7 +107,7 @@ async fn outline(
     Ok(Some(runtime::spawn_blocking(move || Outline::parse(&body)).await?))
 }
 
-/// True for a layer without files, which unrelated images share. One that cannot be read is judged by its digest.
+/// True for a layer without files, which unrelated images share. One that cannot be read is known by its digest.
 pub(super) async fn is_empty_layer(
     context: &Context,
     repository: Option<&RepositoryName>,

@@ -41,7 +41,7 @@ impl Mock {
                 seen.lock().unwrap().push(request);
                 let head =
                     format!("HTTP/1.1 {status} X\r\nconnection: close\r\netag: 1\r\ncontent-length: {}", body.len());
-                // The client may have given up a slow request.
+                // The client may have abandoned a slow request.
                 write!(stream, "{head}\r\n\r\n{body}").ok();
             }
         });

@@ -7,7 +7,7 @@ use runtime::clock;
 use crate::types::NodeStatusResponse;
 use crate::{Services, peers};
 
-/// Spares a purge of many repositories from asking the other nodes each time.
+/// A cache, so that a purge of many repositories asks the other nodes once.
 const RETENTION_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Says until when backups hold what is purged now. `None` if no member takes any.
