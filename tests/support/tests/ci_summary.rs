@@ -75,6 +75,7 @@ fn failure_message_is_repeated() {
 fn test_of_another_tier_is_no_skip_of_the_quick_tier() {
     assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, runs by area\n")]).0);
     assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, runs in CI\n")]).0);
+    assert!(summarize(&[FAULTS_PASSED, ("ci-tests.log", "test variant ... ignored, runs by area\n")]).0);
 }
 
 #[test]
