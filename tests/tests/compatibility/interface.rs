@@ -141,6 +141,10 @@ pub(crate) async fn assert_same_interface(cluster: &Cluster, unpacked: &Path) {
         let Exchange { method, path, fields, .. } = exchange;
         fields.retain(|field| !WITHOUT_DEFAULT_TRASH.contains(&format!("{method} {path} {field}").as_str()));
     }
+    // The only use of the blocked image was a read of its blobs, which is refused now.
+    for (_, fields) in interface.fields.iter_mut().filter(|(command, _)| command.starts_with("block remove ")) {
+        fields.retain(|field| !field.starts_with("[].stored[].used[]."));
+    }
     // Some fields and metrics appear only once the nodes have measured something.
     for exchange in &interface.api {
         wait::until("the API's response", WAIT_TIMEOUT, || exchange.replay(&registry)).await;
