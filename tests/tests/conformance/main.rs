@@ -124,9 +124,9 @@ struct Suite {
 
 const SUITES: [Suite; 10] = [
     Suite::new("one_region", 1, linearizable_options, common_cases).by_area(),
-    Suite::new("https", 1, https_options, authenticated_cases).by_area(),
+    Suite::new("https", 1, https_options, authenticated_cases),
     Suite::new("http2", 1, http2_options, common_cases).by_area(),
-    Suite::new("three_regions", 3, token_options, authenticated_cases),
+    Suite::new("three_regions", 3, token_options, authenticated_cases).by_area(),
     Suite::new("siblings", 3, sibling_options, common_cases).by_area(),
     Suite::new("chunk_minimum", 3, chunk_minimum::options, chunk_minimum::all_cases).by_area(),
     Suite { has_bucket: true, ..Suite::new("siblings_in_bucket", 3, sibling_options, storage_cases) }.by_area(),

@@ -47,7 +47,7 @@ async fn await_outdated(cluster: &Cluster, index: usize, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn reverted_follower_and_leader_catch_up() {
     // With two voters, the other one cannot be elected without the reverted node.
     let mut cluster = Cluster::start(2, Options { profile: "wan", ..options() }).await;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 const CONNECTIONS_MAX: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn listeners_log_requests_limit_connections_and_drain() {
     let settings = vec![("http.connections_max", CONNECTIONS_MAX.to_string()), ("shutdown.lame_duck", quoted("1h"))];
     let mut cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;

@@ -102,7 +102,7 @@ async fn deleted_index_delays_no_read_and_loses_no_upload() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn corrupt_index_delays_no_read_and_loses_no_upload() {
     check_index_loss(Loss::Garbled).await;
 }
