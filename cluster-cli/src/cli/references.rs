@@ -67,8 +67,8 @@ pub(super) async fn rewrite(
     Ok(rewritten)
 }
 
-async fn local_name(text: &str, kind: &str, verb: &str, matches: &ArgMatches) -> Result<String, Failure> {
-    let is_query = QUERIES.contains(&verb);
+async fn local_name(text: &str, kind: &str, command: &str, matches: &ArgMatches) -> Result<String, Failure> {
+    let is_query = QUERIES.contains(&command);
     let mut name = text;
     if let Some(pasted) = Pasted::parse(text)
         && let Ok(endpoints) = Endpoints::from_arg_matches(matches)
@@ -76,7 +76,7 @@ async fn local_name(text: &str, kind: &str, verb: &str, matches: &ArgMatches) ->
         let endpoints = endpoints.quiet();
         if !is_query && kind.starts_with("PREFIX") && !text.contains([':', '@']) {
             // A mistaken setting must stay removable.
-            if !matches!(verb, "remove" | "revoke") {
+            if !matches!(command, "remove" | "revoke") {
                 check_prefix(&endpoints, pasted).await?;
             }
             return Ok(text.to_owned());

@@ -1,9 +1,9 @@
 //! Lets concurrent claims of a bucket agree on one identity, on a server without conditional creates.
 //!
 //! Claimants vote in numbered rounds, with an empty object for each vote. A claimant adopts a vote that the round
-//! already has, or else writes its own. It has decided if the previous round then has no other vote: whoever adds one
-//! there later finds the decided vote in the next round, and adopts it. This needs listings that show every completed
-//! write, but no clock and no lock, so a claimant may stall or crash at any point.
+//! already has, or else writes its own. If the previous round then has no other vote, the claimant has decided. That is
+//! safe, because a claimant that votes there later finds the decided vote in the next round, and adopts it. This needs
+//! listings that show every completed write, but no clock and no lock, so a claimant may stall or crash at any point.
 
 use std::collections::BTreeSet;
 use std::io;
