@@ -8,6 +8,7 @@
 //! blocking                short blocking work
 //! correlation             the request id of the current task
 //! trace                   the spans of sampled requests
+//! pipeline                runs the items of a bulk operation concurrently
 //! retry                   repeats calls to outside services
 //! backoff, threads        retry delays; thread pools with stall detection
 //! bandwidth, cache        a bandwidth limiter; an LRU cache
@@ -24,6 +25,7 @@ pub mod clock;
 pub mod correlation;
 pub mod histogram;
 mod opaque;
+pub mod pipeline;
 pub mod random;
 pub mod retry;
 #[cfg(feature = "simulated")]
