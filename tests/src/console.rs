@@ -19,7 +19,12 @@ impl Visitor {
     }
 
     pub fn at(address: SocketAddr, login: &str) -> Visitor {
-        Visitor { client: Client::new(address.to_string()), authorization: basic(login) }
+        Visitor::with_client(Client::new(address.to_string()), login)
+    }
+
+    /// `client` must have no login of its own.
+    pub fn with_client(client: Client, login: &str) -> Visitor {
+        Visitor { client, authorization: basic(login) }
     }
 
     /// Returns the main part of the page.

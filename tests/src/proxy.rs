@@ -71,6 +71,7 @@ impl SharedLimit {
 /// Totals over all connections.
 #[derive(Debug, Default)]
 struct Counters {
+    connections: AtomicU64,
     round_trips: AtomicU64,
     request_bytes: AtomicU64,
     reply_bytes: AtomicU64,
@@ -167,6 +168,11 @@ impl Proxy {
         self.state.borrow().counters.round_trips.load(Ordering::Relaxed)
     }
 
+    /// The connections that the proxy has accepted so far.
+    pub fn connections(&self) -> u64 {
+        self.state.borrow().counters.connections.load(Ordering::Relaxed)
+    }
+
     /// The bytes that have crossed the link in one direction. Bytes that are still delayed or held do not count.
     pub fn bytes(&self, flow: Flow) -> u64 {
         self.state.borrow().counters.bytes(flow).load(Ordering::Relaxed)
@@ -184,6 +190,7 @@ async fn accept(listener: TcpListener, state: watch::Receiver<State>) {
         tokio::select! {
             accepted = listener.accept() => {
                 if let Ok((stream, _)) = accepted {
+                    state.borrow().counters.connections.fetch_add(1, Ordering::Relaxed);
                     connections.spawn(handle_connection(stream, state.clone()));
                 }
             }
@@ -437,6 +444,7 @@ mod tests {
             read_bytes(&mut stream, 4).await;
             assert_eq!(proxy.round_trips(), exchanges);
         }
+        assert_eq!(proxy.connections(), 1);
     }
 
     #[tokio::test]

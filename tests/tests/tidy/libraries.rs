@@ -84,7 +84,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("maxminddb", &["dns"]),
     ("md-5", &["blobs"]),
     ("mimalloc", &["allocator"]),
-    ("nix", &["setup", "node"]),
+    ("nix", &["setup", "node", "test-tools"]),
     ("object_store", &["blobs"]),
     ("openraft", &["consensus"]),
     ("opentelemetry", &["runtime", "node"]),
@@ -138,7 +138,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("tar", &["archive", "cluster-cli", "tests"]),
     ("thread-priority", &["platform"]),
     ("tokio-rustls", &["tls"]),
-    ("toml", &["setup", "cluster-cli", "node", "tests"]),
+    ("toml", &["setup", "cluster-cli", "node", "tests", "test-tools"]),
     (
         "tonic",
         &["proto", "consensus", "link", "replication", "registry", "cache", "node", "cluster-cli", "tests", "admin"],

@@ -5,7 +5,7 @@ mod live_views;
 mod pages;
 mod pull_counting;
 mod results;
-mod seed;
+pub(crate) mod seed;
 
 use tests::cluster::{self, Cluster};
 use tests::operator::Operator;

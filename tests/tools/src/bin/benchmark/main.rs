@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! wide_area, one_region, console  the sections
+//! features                        the section on every feature through each interface
 //! members                         the section on regions with several members
 //! cache                           the section on the pull-through cache
 //! import, edge                    the sections on imports and on edge sites
@@ -22,6 +23,7 @@ mod backups;
 mod cache;
 mod console;
 mod edge;
+mod features;
 mod gates;
 mod import;
 mod large_blobs;
@@ -112,6 +114,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if has(Section::Edge) {
         edge::measure(options).await?;
+    }
+    if has(Section::Features) {
+        features::measure(options).await?;
     }
     if has(Section::Gates) {
         gates::measure(options).await?;

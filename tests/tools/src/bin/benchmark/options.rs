@@ -4,9 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
+use derive_more::Display;
+use serde::Deserialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Section {
+    /// Every feature through each interface, at two sizes, near and 150 ms away. Always one round
+    Features,
     /// Reads, pushes and failover in three distant regions
     WideArea,
     /// Three members in a region: pull bandwidth, traffic between regions, write latency and the loss of a zone
@@ -43,6 +47,35 @@ pub(crate) enum Section {
     UnreliableBucket,
     /// Scheduled backups into MinIO, beside its client mc. Needs 15 GiB of disk space
     Backups,
+}
+
+/// How a user calls a feature.
+#[derive(Clone, Copy, Debug, Deserialize, Display, PartialEq, Eq, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Interface {
+    /// The CLI with an operator's key
+    #[display("key")]
+    Key,
+    /// The CLI with a registry account
+    #[display("account")]
+    Account,
+    /// The management API
+    #[display("api")]
+    Api,
+    /// The console's pages and forms
+    #[display("console")]
+    Console,
+}
+
+/// Where the clients of the features section are.
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Distance {
+    /// One node, without any delay
+    #[display("near")]
+    Near,
+    /// 150 ms from a follower, which is as far from the leader and from other registries
+    #[display("far")]
+    Far,
 }
 
 /// A case of the large-blobs section.
@@ -102,7 +135,8 @@ pub(crate) struct Options {
     #[arg(value_name = "SECTION")]
     #[arg(default_values = ["wide-area", "members", "one-region", "cache", "import", "edge", "console", "rollout"])]
     pub(crate) sections: Vec<Section>,
-    /// A directory with longshore-node and cluster-cli of this version. Default: build them with `cargo dist`
+    /// A directory with longshore-node and cluster-cli. Only the features section also runs those of the previous
+    /// release. Default: build them with `cargo dist`
     #[arg(long, value_name = "DIR", value_parser = programs)]
     pub(crate) programs: Option<PathBuf>,
     /// A directory with another longshore-node, which one-region also measures
@@ -117,6 +151,21 @@ pub(crate) struct Options {
     /// Do not install Distribution and crane with Go
     #[arg(long)]
     pub(crate) no_install: bool,
+    /// The features of the features section, separated by commas. Default: all
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub(crate) features: Vec<String>,
+    /// The interfaces of the features section, separated by commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_values = ["key", "account", "api", "console"])]
+    pub(crate) interfaces: Vec<Interface>,
+    /// The distances of the features section, separated by commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_values = ["near", "far"])]
+    pub(crate) distances: Vec<Distance>,
+    /// Items in the small input of the features section, up to 10000. Default: that of each feature, or 2 with --quick
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(2..=10_000))]
+    items: Option<u16>,
+    /// The seconds after which the features section gives up an operation, up to 300
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = value_parser!(u64).range(1..=300))]
+    time_limit: u64,
     /// Repositories in the console section, from 1000 to 1000000. Default: 100000, or 1000 with --quick
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1000..=1_000_000))]
     repositories: Option<u64>,
@@ -159,6 +208,14 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn rounds(&self) -> usize {
         self.rounds.map_or(if self.quick { 1 } else { 3 }, usize::from)
+    }
+
+    pub(crate) fn items(&self) -> Option<usize> {
+        self.items.map(usize::from).or(self.quick.then_some(2))
+    }
+
+    pub(crate) fn time_limit(&self) -> Duration {
+        Duration::from_secs(self.time_limit)
     }
 
     pub(crate) fn images(&self) -> u64 {

@@ -113,6 +113,12 @@ pub(crate) async fn run(command: &mut Command, timeout: Duration) -> Result<(Str
     }
 }
 
+/// The CPU time of all threads of a process, also after it has exited. `/proc` has it only in steps of 10 ms.
+pub(crate) fn cpu_time(pid: u32) -> std::io::Result<Duration> {
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed()))?;
+    Ok(clock.now()?.into())
+}
+
 /// A directory that is deleted on drop.
 pub(crate) fn scratch_directory() -> Result<tempfile::TempDir, String> {
     let created = tempfile::Builder::new().prefix("longshore-benchmark-").tempdir();

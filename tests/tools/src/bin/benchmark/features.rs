@@ -1,0 +1,101 @@
+//! Times every feature through each interface, on a small and a tenfold input, near and 150 ms away.
+//!
+//! ```text
+//! results    the tables, and the list of gaps
+//! session    runs the steps of a feature through one interface
+//! testbed    the cluster, its proxies and its counters
+//! content    the images that a feature starts with
+//! cli, http  run a command; call the API and the console
+//! table      the features and their steps, from table.toml
+//! template   fills in the table's placeholders
+//! ```
+//!
+//! Each feature, distance and size has a new cluster. The interfaces share it, and each works under a prefix of its
+//! own. A listing without a prefix therefore has up to four times the items, at both sizes.
+
+mod cli;
+mod content;
+mod http;
+mod results;
+mod session;
+mod table;
+mod template;
+mod testbed;
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+
+use self::results::{GROWTH, Row, Sample};
+use self::session::Session;
+use self::table::Feature;
+use self::testbed::Testbed;
+use crate::options::{Distance, Interface, Options};
+
+/// Distant clusters mostly wait, so several run at a time. Each has its own processes, whose CPU time stays separate.
+const DISTANT_CLUSTERS_MAX: usize = 4;
+
+pub(crate) async fn measure(options: &Options) -> Result<(), String> {
+    let features = table::select(&options.features)?;
+    let mut rows = Vec::new();
+    let mut failures = Vec::new();
+    for &distance in &options.distances {
+        results::print_heading(distance);
+        let concurrency = if distance == Distance::Far { DISTANT_CLUSTERS_MAX } else { 1 };
+        let runs = features.iter().map(|feature| async move { (feature, compare(options, feature, distance).await) });
+        let mut runs = stream::iter(runs).buffered(concurrency);
+        while let Some((feature, compared)) = runs.next().await {
+            match compared {
+                Ok(compared) => {
+                    compared.iter().for_each(Row::print);
+                    rows.extend(compared);
+                }
+                Err(error) => failures.push(format!("{}, {distance}: {error}", feature.name)),
+            }
+        }
+    }
+    results::print_gaps(&rows);
+    failures.extend(rows.iter().filter_map(Row::failure));
+    if failures.is_empty() { Ok(()) } else { Err(format!("some features failed:\n{}", failures.join("\n"))) }
+}
+
+/// Runs a feature at both sizes.
+async fn compare(options: &Options, feature: &Feature, distance: Distance) -> Result<Vec<Row>, String> {
+    let items = options.items().unwrap_or_else(|| feature.items(distance));
+    let interfaces = Vec::from_iter(options.interfaces.iter().copied().filter(|interface| feature.has(*interface)));
+    if interfaces.is_empty() {
+        return Ok(Vec::new());
+    }
+    let run_with = async |items| {
+        eprintln!("{}, {distance}, {items} items", feature.name);
+        // The harness panics if a cluster does not start. The other features can still run.
+        let running = AssertUnwindSafe(run(feature, &interfaces, distance, items, options.time_limit())).catch_unwind();
+        running.await.unwrap_or_else(|_| Err("its setup panicked, with the message above".to_owned()))
+    };
+    let small = run_with(items).await?;
+    let large = run_with(items * GROWTH).await?;
+    Ok(results::rows(&feature.name, distance, items, small, large))
+}
+
+async fn run(
+    feature: &Feature,
+    interfaces: &[Interface],
+    distance: Distance,
+    items: usize,
+    time_limit: Duration,
+) -> Result<Vec<Sample>, String> {
+    let testbed = Testbed::start(distance).await?;
+    session::set_up(&testbed, feature, interfaces).await?;
+    let starting = interfaces.iter().map(|interface| Session::start(&testbed, feature, *interface, items));
+    let mut sessions = try_join_all(starting).await?;
+    testbed.add_delays().await;
+    let mut samples = Vec::new();
+    for step in &feature.steps {
+        for session in &mut sessions {
+            samples.extend(session.run(step, time_limit).await);
+        }
+    }
+    Ok(samples)
+}
