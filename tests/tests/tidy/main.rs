@@ -13,6 +13,7 @@ mod futures;
 mod layers;
 mod libraries;
 mod links;
+mod manual;
 mod module_graph;
 mod portability;
 mod tiers;
