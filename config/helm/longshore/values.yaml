@@ -54,7 +54,7 @@ admin:
   # Default name: that of bootstrap.secret.
   passwordSecret: {name: "", key: password}
 
-# A file for `cluster-cli apply -f`, as YAML or as TOML text. Set it in one region only: {policy: [{prefix: "", trash: 30d}]}
+# A file for `cluster-cli apply -f`, as YAML or as TOML text. Set it in one region only: {policy: [{prefix: /, trash: 30d}]}
 settings: null
 # A Secret whose keys the settings can name as files, for example in a robot's secret_file.
 settingsSecret: {name: ""}

@@ -73,16 +73,19 @@ milliseconds, and `at_ms` counts from the Unix epoch. These names need an explan
 | `status` | `broken_links` | The running members that cannot connect to each other |
 | `status` | `fault_tolerance` | The members, zones and regions whose loss would stop writes |
 | `image status`, `policy explain` | `keeps` | The region is in the repository's placement |
-| `policy explain` | `below`, `below_blobs`, `below_bytes` | Under-replicated images and blobs |
+| `policy explain` | `below`, `below_blobs`, `below_bytes` | The images and blobs that have fewer replicas than their durability needs |
 | `gc preview` | `looked_at` | Number of repositories scanned |
 | `gc preview` | `next_retention_ms` | Time until the next run: 0 during a run, null if unknown |
 | `gc run` | `links` | Blobs unlinked from a repository |
-| `audit` | `link`, `noted` | The chain hash, and whether the chain contains `--checkpoint` |
-| `verify`, `recover` | `silent` | Regions with a member that did not respond, or such endpoints |
-| `uploads list` | `silent_ms` | Idle time |
+| `audit` | `link` | The hash that chains a record to the previous one |
+| `audit` | `noted` | Whether the chain contains the hash given to `--checkpoint` |
+| `verify` | `silent` | The regions in which a member did not respond |
+| `recover` | `silent` | The endpoints that did not respond |
+| `uploads list` | `silent_ms` | How long the upload has been idle |
 | `webhook list` | `parked` | Dead-lettered events |
 | `node reload` | `adopted` | Settings that were applied |
-| `bench` | `what`, `beside` | The operation, and the registry given to `--compare-with` |
+| `bench` | `what` | The operation that was measured |
+| `bench` | `beside` | The registry given to `--compare-with` |
 | Accounts and tokens | `left_ms` | Time until expiry |
 
 ### Status problems
