@@ -200,6 +200,10 @@ impl ConfigDirectory {
         Some(found.file_stem()?.to_str()?.to_owned())
     }
 
+    pub(crate) fn has_clusters(&self) -> bool {
+        self.cluster_files().next().is_some()
+    }
+
     fn cluster_files(&self) -> impl Iterator<Item = PathBuf> {
         fs::read_dir(self.0.join(CLUSTERS_DIRECTORY)).into_iter().flatten().flatten().map(|file| file.path())
     }

@@ -123,10 +123,11 @@ async fn set(options: GateSet) -> Result<(), Failure> {
 /// `None` removes the gate.
 async fn change(target: GateTarget, settings: Option<GateSettings>) -> Result<(), Failure> {
     let GateTarget { prefix, dry_run, team, common } = target;
-    let subject = format!("gate for {}", describe_prefix(&prefix));
     let request =
         SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run, team, keep: omitted::settings() };
     let response = common.endpoints.call(WRITE, &request, Client::set_gate).await?;
+    let subject =
+        format!("{} for {}", if response.team { "team gate" } else { "gate" }, describe_prefix(&request.prefix));
     warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |colour| match response.settings.as_ref().or(request.settings.as_ref()) {

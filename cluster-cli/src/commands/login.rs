@@ -14,7 +14,6 @@ use tonic::Status;
 use self::account::AccountOptions;
 use self::oidc_device_flow::fetch_id_token;
 use crate::client::membership::{apply_report, save_and_select_cluster};
-use crate::client::registry::registry_url;
 use crate::client::{connect, endpoint_failure, failure_from_status, is_url};
 use crate::cluster::short_cluster_id;
 use crate::commands::token::fetch_trust;
@@ -23,19 +22,20 @@ use crate::value_parsers::host_port;
 use crate::{Client, CommonArgs, ConfigDirectory, Failure, Output, WRITE};
 
 const TOKEN_REQUIRED_HINT: &str = "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or \
-    `operator bind`; for a registry account, put https:// before the address";
+    `operator bind`; for a registry account, give the address that docker uses";
+const PEER_HINT: &str = "if this is a node's peer address, run `cluster-cli login NODE TOKEN` with an operator's token";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli login https://registry.example.com                   reuse `docker login`, or use single sign-on
-  cluster-cli login https://registry.example.com --username ada    ask for a password or a robot's secret
-  cluster-cli login 10.1.0.4:7000 lso1-…                           log in as an operator, with an enrollment token
-  cluster-cli login 10.1.0.4:7000                                  renew an operator's OIDC login
+  cluster-cli login registry.example.com             reuse `docker login`, or use single sign-on
+  cluster-cli login 127.0.0.1:5001 --username ada    ask for a password or a robot's secret
+  cluster-cli login 10.1.0.4:7000 lso1-…             log in as an operator, with an enrollment token
+  cluster-cli login 10.1.0.4:7000                    renew an operator's OIDC login
 
 An operator's private key stays in ~/.config/longshore (or LONGSHORE_HOME). The cluster receives only the public key.")]
 pub(crate) struct Login {
-    /// URL of the registry or, for an operator, the peer address of any cluster member
+    /// Address of the registry, as for `docker login`. For an operator, the peer address of any cluster member
     address: String,
     /// Token printed by `operator invite` or `operator bind`. Omit to renew an OIDC login
     #[arg(value_name = "TOKEN", value_parser = login_token)]
@@ -81,9 +81,22 @@ pub(crate) async fn login(Login { address, token, account, output }: Login) -> R
     let home = ConfigDirectory::find()?;
     let invalid = |reason: String| Failure::usage(format!("invalid address: {reason}"), "see `cluster-cli help login`");
     let peer = host_port(&address);
-    let is_peer = peer.as_ref().is_ok_and(|peer| !is_url(&address) || home.current_endpoints().contains(peer));
-    if token.is_none() && (!is_peer || account != AccountOptions::default()) {
-        return account::login(&registry_url(&address).map_err(invalid)?, account, output).await;
+    let is_peer = match &peer {
+        _ if token.is_some() => true,
+        Ok(peer) if account == AccountOptions::default() => is_known_peer(&home, peer, is_url(&address)).await,
+        _ => false,
+    };
+    if !is_peer {
+        let may_be_peer = peer.is_ok() && !is_url(&address) && account == AccountOptions::default();
+        let url = account::find_url(&address).await.map_err(invalid)?;
+        let mut result = account::login(&url, account, output).await;
+        if let Err(failure) = &mut result
+            && may_be_peer
+            && url.starts_with("https://")
+        {
+            failure.details.push(PEER_HINT.to_owned());
+        }
+        return result;
     }
     let member = peer.map_err(invalid)?;
     let session = match token {
@@ -100,6 +113,14 @@ pub(crate) async fn login(Login { address, token, account, output }: Login) -> R
     outln!("commands without --endpoint now use this cluster");
     outln!("next: cluster-cli status");
     Ok(())
+}
+
+/// True for a node of a cluster that this user has logged in to as an operator. Its registry has another port.
+async fn is_known_peer(home: &ConfigDirectory, address: &str, has_scheme: bool) -> bool {
+    if address.starts_with("unix:") || home.current_endpoints().iter().any(|endpoint| endpoint == address) {
+        return true;
+    }
+    !has_scheme && home.has_clusters() && matches!(connect::connect_with_identity(address).await, Ok((_, Some(_))))
 }
 
 /// Enrolls this user's key with an enrollment token, through any cluster member.

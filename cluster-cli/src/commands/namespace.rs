@@ -36,7 +36,7 @@ pub(crate) enum NamespaceCommand {
         #[arg(long)]
         keep_trash: bool,
     },
-    /// List namespaces and their admins
+    /// List the namespaces that you may pull from, push to or manage
     List(ListOptions),
     /// Show a namespace's admins, size and settings
     Show(Target),
@@ -142,7 +142,8 @@ async fn await_removal(target: &Target) -> Result<Namespace, Failure> {
 fn render_list(all: &ListNamespacesResponse, colour: bool) -> String {
     let rows = all.items.iter().map(|it| {
         let public = if it.public { "yes" } else { "no" };
-        vec![it.name.clone().into(), it.state.clone().into(), public.into(), listing::names(&it.admins, false).into()]
+        let admins = if it.limited { "(hidden)".to_owned() } else { listing::names(&it.admins, false) };
+        vec![it.name.clone().into(), it.state.clone().into(), public.into(), admins.into()]
     });
     table::render_or("no namespaces found", &["NAMESPACE", "STATE", "PUBLIC", "ADMINS"], rows, colour)
 }

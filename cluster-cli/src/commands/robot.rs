@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use credentials::{Federation, new_robot_secret};
 use domain::role::team_name;
 use policy::omitted::contains;
-use proto::admin::{Groups, Principal, SetPrincipalRequest};
+use proto::admin::{Groups, Principal, SetPrincipalRequest, SetUserDisabledRequest};
 use serde_json::json;
 
 use crate::client::{dry_run, omitted};
@@ -16,7 +16,7 @@ use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::output::{errln, outln, print_json, units};
 use crate::value_parsers::{claim, duration_ms};
-use crate::{CommonArgs, Failure};
+use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
 pub(crate) const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
 /// The lifetime with which the admin API makes an account never expire.
@@ -37,6 +37,10 @@ pub(crate) enum RobotCommand {
         #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
         overlap: Option<u64>,
     },
+    /// End all access of a robot at once, and keep its secret and grants
+    Disable(RobotName),
+    /// Let a disabled robot log in again
+    Enable(RobotName),
     /// Delete a robot and its grants
     Remove(PrincipalRemove),
     /// Manage the identity providers that teams may use for their robots
@@ -80,14 +84,35 @@ pub(crate) struct RobotSecret {
     common: CommonArgs,
 }
 
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RobotName {
+    /// Robot name
+    name: String,
+    #[command(flatten)]
+    endpoints: Endpoints,
+}
+
 pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
     match command {
         RobotCommand::List(options) => list_principals(options, true).await,
         RobotCommand::Create(options) => set_robot_credential(options, true, 0).await,
         RobotCommand::Renew { options, overlap } => set_robot_credential(options, false, overlap.unwrap_or(0)).await,
+        RobotCommand::Disable(options) => set_disabled(options, true).await,
+        RobotCommand::Enable(options) => set_disabled(options, false).await,
         RobotCommand::Remove(options) => remove_principal(options).await,
         RobotCommand::Issuer(command) => issuer::run(command).await,
     }
+}
+
+async fn set_disabled(RobotName { name, endpoints }: RobotName, is_disabled: bool) -> Result<(), Failure> {
+    let request = SetUserDisabledRequest { name: name.clone(), is_disabled, is_robot: true };
+    let revision = units::thousands(endpoints.call(WRITE, &request, Client::set_user_disabled).await?.revision);
+    if is_disabled {
+        outln!("{name} is disabled as of revision {revision}; it cannot log in, and its tokens no longer work");
+    } else {
+        outln!("{name} is enabled as of revision {revision}");
+    }
+    Ok(())
 }
 
 /// For a robot whose lifetime an earlier release did not record. It may be meant to be short-lived.

@@ -157,7 +157,7 @@ async fn set_password(name: String, password_stdin: bool, endpoints: Endpoints) 
 }
 
 async fn set_disabled(UserName { name, endpoints }: UserName, is_disabled: bool) -> Result<(), Failure> {
-    let request = SetUserDisabledRequest { name: name.clone(), is_disabled };
+    let request = SetUserDisabledRequest { name: name.clone(), is_disabled, is_robot: false };
     let revision = units::thousands(endpoints.call(WRITE, &request, Client::set_user_disabled).await?.revision);
     if is_disabled {
         outln!("{name} is disabled as of revision {revision}; their sessions, tokens and robots no longer work");

@@ -56,8 +56,12 @@ async fn new_namespace_is_visible_only_to_its_admin() {
     fixture.operator.call(409, "POST /namespaces", body).await;
     push(&fixture, "shop/eu/api", "v1").await;
 
-    let listed =
-        json!([{ "name": "shop/eu", "admins": ["lead"], "public": false, "state": "active", "created": true }]);
+    let listed = json!([
+        {
+            "name": "shop/eu", "admins": ["lead"], "public": false, "state": "active", "created": true,
+            "limited": false,
+        },
+    ]);
     assert_eq!(lead.get("/namespaces").await["items"], listed);
     let overview = lead.get("/namespaces/shop%2Feu").await;
     assert!(overview["repositories"] == 1 && overview["quotas"][0]["limit"] == 5, "{overview}");
@@ -290,5 +294,64 @@ async fn user_and_their_robots_share_one_rate_limit() {
 
     user.0.manifest("app", "v1").await.expect("the first request");
     assert_eq!(robot.send(get("/v2/app/manifests/v1")).await.status, 429);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn namespaces_are_listed_for_those_who_may_pull_or_push_there() {
+    let fixture = Fixture::start().await;
+    fixture.add_user("lead", "pull", "base").await;
+    for name in ["docs", "pay", "shop", "web"] {
+        fixture.operator.call(200, "POST /namespaces", json!({ "namespace": name, "admin": "lead" })).await;
+    }
+    let dev = fixture.add_user("dev", "push", "pay").await;
+    fixture.grant("dev", "pull", "shop/api").await;
+    let limited = |name: &str| {
+        let admins: [&str; 0] = [];
+        json!({ "name": name, "admins": admins, "public": false, "state": "active", "created": false, "limited": true })
+    };
+    assert_eq!(dev.get("/namespaces").await["items"], json!([limited("pay"), limited("shop")]));
+    dev.call(403, "GET /namespaces/pay", Null).await;
+    let page = fixture.browser("dev").open("namespaces").await;
+    assert!(page.contains("/console/repositories?prefix=pay") && !page.contains("namespace-web"), "{page}");
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn robot_is_disabled_by_its_team_and_stays_so_if_an_operator_says_so() {
+    let fixture = Fixture::start().await;
+    let lead = fixture.add_user("lead", "admin", "pay").await;
+    let created = lead.create("/robots/pay%2Fci", json!({ "permissions": ["push"] })).await;
+    let robot = fixture.login("pay/ci", created["result"]["secret"].as_str().unwrap());
+    let switch = async |caller: &Api, status, disabled: bool| {
+        caller.call(status, "PUT /robots/pay%2Fci", json!({ "disabled": disabled })).await
+    };
+    switch(&lead, 200, true).await;
+    assert!(robot.call(401, "GET /whoami", Null).await.to_string().contains("the robot `pay/ci` is disabled"));
+    assert_eq!(lead.get("/robots/pay%2Fci").await["disabled"], true);
+    switch(&lead, 200, false).await;
+    assert_eq!(robot.get("/whoami").await["name"], "pay/ci");
+
+    switch(&lead, 200, true).await;
+    assert_eq!(switch(&fixture.operator, 200, true).await["changed"], true);
+    switch(&lead, 403, false).await;
+    switch(&fixture.operator, 200, false).await;
+    assert_eq!(robot.get("/whoami").await["name"], "pay/ci");
+    lead.call(409, "PUT /robots/pay%2Ftypo", json!({ "disabled": true })).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removal_by_a_team_says_that_the_operators_setting_stays() {
+    let fixture = Fixture::start().await;
+    let lead = fixture.add_tenant("pay").await;
+    tests::api::tenants::add_gate(&fixture.operator, "pay").await;
+    for setting in ["gate", "policy"] {
+        // The second request finds only the operators' setting.
+        for status in [200, 404] {
+            let answer = lead.call(status, &format!("DELETE /namespaces/pay/{setting}"), Null).await.to_string();
+            assert!(answer.contains(&format!("the operators' {setting} for `pay` stays")), "{answer}");
+        }
+    }
     fixture.stop().await;
 }

@@ -130,3 +130,20 @@ async fn mistakes_in_a_form_are_explained_before_any_change() {
     }
     fixture.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forms_name_their_fields_and_report_in_the_past_tense() {
+    let fixture = Fixture::start().await;
+    fixture.add_user("admin", "pull", "web").await;
+    fixture.set_role("admin", "operate").await;
+    let browser = fixture.browser("admin");
+    let refused = browser.preview("admin/robot/new", "name=ci&prefix=web&permissions=pull&tags=v*").await;
+    assert!(refused.contains("“Tags” limits only push") && !refused.contains("--tags"), "{refused}");
+
+    fixture.add_robot("ci").await;
+    let preview = browser.preview("robot/disable?name=ci", "").await;
+    assert!(preview.contains("Disable the robot ci") && preview.contains("End the tokens"), "{preview}");
+    let result = browser.confirm(&preview, "").await;
+    assert!(result.contains("Disabled the robot ci") && result.contains("Ended the tokens"), "{result}");
+    fixture.stop().await;
+}

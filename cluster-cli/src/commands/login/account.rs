@@ -8,7 +8,7 @@ use serde_json::Value;
 use tonic::Code;
 
 use crate::client::endpoint_failure;
-use crate::client::registry::{Registry, host_of, registry_url};
+use crate::client::registry::{Registry, host_of, plain_url, registry_url, saved_url};
 use crate::client::secrets::{self, OWN_HELPER};
 use crate::keys::{AccountLogin, SecretSource};
 use crate::options::{read_ca, read_text, warn_about_secret};
@@ -48,8 +48,22 @@ pub(crate) struct AccountOptions {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Logout {
     /// URL of the registry. Default: that of the last `login`
-    #[arg(value_name = "REGISTRY", value_parser = registry_url)]
+    #[arg(value_name = "REGISTRY", value_parser = saved_url)]
     registry: Option<String>,
+}
+
+/// Without a scheme, an address means HTTPS, unless a registry on this machine answers there in plain HTTP.
+pub(super) async fn find_url(address: &str) -> Result<String, String> {
+    if let Some(url) = plain_url(address) {
+        let answer = get(&url, "", SecretSource::Anonymous, "/api/v1/whoami").await;
+        if matches!(
+            answer.map_err(|status| status.code()),
+            Ok(_) | Err(Code::Unauthenticated | Code::ResourceExhausted)
+        ) {
+            return Ok(url);
+        }
+    }
+    registry_url(address)
 }
 
 /// Saves nothing unless the registry accepts the login.
@@ -78,8 +92,8 @@ async fn get(url: &str, ca_pem: &str, source: SecretSource, path: &str) -> Resul
 }
 
 pub(super) fn describe(identity: &Value) -> String {
-    let role = identity["role"].as_str().unwrap_or("none");
-    format!("{} (role: {role})", identity["name"].as_str().unwrap_or("anonymous"))
+    let role = identity["role"].as_str().map(|role| format!(" (role: {role})")).unwrap_or_default();
+    format!("{}{role}", identity["name"].as_str().unwrap_or("anonymous"))
 }
 
 impl AccountOptions {

@@ -1,5 +1,6 @@
 //! `init --name`: sets the first machine up, and gives its cluster a name, a certificate and a user.
 
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use clap::Args;
@@ -23,7 +24,7 @@ use crate::commands::grant::set_grant;
 use crate::commands::members::NewMemberArgs;
 use crate::commands::role::set_role;
 use crate::commands::token::new_secret;
-use crate::output::{outln, print_json};
+use crate::output::{outln, print_json, shell_word};
 use crate::value_parsers::is_dns_label;
 use crate::{Client, Endpoints, Failure, Output, STATUS, WRITE};
 
@@ -92,9 +93,36 @@ impl FirstMachine {
             }
         }
         let machine = Machine::inspect(&self.machine)?;
+        // If the node is down, `Started::finish` makes this check.
+        if let Some(current) = machine.current().filter(|_| machine.has_joined())
+            && let Ok(status) = dns_status(&Endpoints::new(vec![current.endpoint()]).quiet(), None).await
+            && let Some(zone) = status.name
+        {
+            check_name(&zone.name, &service.name, &machine.path, &certificate)?;
+        }
         let config = install(&machine, &self.machine, &machine.plan(&self.machine, &service, region)?).await?;
         Ok(Some(Started { machine, config, name: service.name, certificate }))
     }
+}
+
+/// The name is a setting of the whole cluster, so `init` cannot change it.
+fn check_name(current: &str, wanted: &str, config: &Path, certificate: &Source) -> Result<(), Failure> {
+    if current == wanted {
+        return Ok(());
+    }
+    let config = shell_word(&config.display().to_string());
+    let install = "sudo cluster-cli cert set --chain-file FILE --key-file FILE    # a certificate for both names";
+    let mut commands = Vec::from_iter(matches!(certificate, Source::Given(_)).then(|| install.to_owned()));
+    commands.extend([
+        format!("sudo cluster-cli dns set {wanted} --yes"),
+        "sudo cluster-cli dns delegation    # add these records to the parent zone".to_owned(),
+        format!("sudo sed -i '/^public_url/s/{current}/{wanted}/' {config}    # on each machine"),
+        "sudo systemctl restart longshore    # on each machine".to_owned(),
+        format!("sudo cluster-cli dns remove-name {current}    # once `status --check` passes"),
+    ]);
+    let message = format!("the registry is already named {current}, and only these commands change that to {wanted}:");
+    Err(Failure::refused(message, format!("run them in this order, or repeat `init` with --name {current}"))
+        .with_details(commands))
 }
 
 fn check_certificate(given: &GivenCert, name: &str) -> Result<tls::CertificatePair, Failure> {
@@ -144,7 +172,9 @@ impl Started {
         let node = self.wait_for_quorum().await?;
         let Started { machine, config, name, certificate } = self;
         let endpoints = Endpoints::new(vec![config.endpoint()]).quiet();
-        if dns_status(&endpoints, None).await?.name.is_none() {
+        if let Some(zone) = dns_status(&endpoints, None).await?.name {
+            check_name(&zone.name, &name, &machine.path, &certificate)?;
+        } else {
             let mut zone = new_zone(&name);
             // Otherwise the CAA records of the parent zone apply, and may name another CA.
             if matches!(&certificate, Source::Acme(acme) if acme.directory == LETS_ENCRYPT) {
@@ -197,4 +227,20 @@ async fn create_user(endpoints: &Endpoints) -> Result<String, Failure> {
     set_grant(endpoints, USER, "", all, Vec::new()).await?;
     set_role(endpoints, USER, "operate").await?;
     Ok(password)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_name_is_refused_with_the_commands_that_change_it() {
+        let config = Path::new("/etc/longshore/node.toml");
+        let certificate = Source::Given(GivenCert::default());
+        assert_eq!(check_name("r.example.com", "r.example.com", config, &certificate), Ok(()));
+        let failure = check_name("r.exmaple.com", "r.example.com", config, &certificate).unwrap_err();
+        let steps = ["cert set", "dns set r.example.com", "delegation", "node.toml", "restart", "name r.exmaple.com"];
+        assert_eq!(failure.details.len(), steps.len());
+        assert!(failure.details.iter().zip(steps).all(|(line, step)| line.contains(step)), "{failure}");
+    }
 }

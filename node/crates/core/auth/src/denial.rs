@@ -57,7 +57,10 @@ fn describe_filter(filter: &TagFilter) -> String {
 pub(crate) fn describe_inactivity(account: &Principal, inactivity: Inactivity) -> String {
     let name = &account.name;
     match inactivity {
-        Inactivity::Disabled => format!("the user `{name}` is disabled; ask an operator to enable it"),
+        Inactivity::Disabled if account.is_user() => {
+            format!("the user `{name}` is disabled; ask an operator to enable it")
+        }
+        Inactivity::Disabled => format!("the robot `{name}` is disabled; ask {} to enable it", describe_manager(name)),
         Inactivity::Expired if account.is_user() => {
             format!("the user `{name}` has expired; ask an operator to renew it")
         }
@@ -70,6 +73,14 @@ pub(crate) fn describe_inactivity(account: &Principal, inactivity: Inactivity) -
         Inactivity::IssuerNotApproved => {
             format!("the identity provider of the robot `{name}` is no longer approved; ask an operator to approve it")
         }
+    }
+}
+
+fn describe_manager(robot: &str) -> String {
+    match (team_name(robot), robot_owner(robot)) {
+        (Some((namespace, _)), _) => format!("an admin of `{namespace}` or an operator"),
+        (None, Some(owner)) => format!("its user `{owner}` or an operator"),
+        (None, None) => "an operator".to_owned(),
     }
 }
 

@@ -258,13 +258,14 @@ impl AccessControl {
     }
 
     fn own_inactivity(&self, account: &Principal) -> Option<Inactivity> {
-        // Security control: disabled-user-inactive
-        if account.is_disabled {
-            return Some(Inactivity::Disabled);
-        }
+        // This comes first, because a node contacts the issuer of a robot that is inactive for any other reason.
         // Security control: withdrawn-issuer-ends-logins
         if self.unapproved.contains(&account.name) {
             return Some(Inactivity::IssuerNotApproved);
+        }
+        // Security control: disabled-user-inactive
+        if account.is_disabled {
+            return Some(Inactivity::Disabled);
         }
         account.expires_ms.is_some_and(|expiry_ms| expiry_ms <= self.now_ms()).then_some(Inactivity::Expired)
     }

@@ -168,7 +168,7 @@ routes! {
         listNamespaceActivity: "List a namespace's activity, newest first";
 
     get "/namespaces" for Account => namespaces::overview::list,
-        listNamespaces: "List the namespaces that the caller may manage";
+        listNamespaces: "List the namespaces that the caller may use or manage";
     post "/namespaces" for Role(CreateNamespace) => namespaces::changes::create,
         createNamespace: "Create a namespace, with its first admin and a quota";
     get "/namespaces/{namespace}" for Account => namespaces::overview::get,

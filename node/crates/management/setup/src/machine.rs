@@ -89,7 +89,12 @@ impl Machine {
         let text = reconcile(self.existing.as_deref(), planned, self.has_joined()).map_err(|differences| {
             let reason =
                 if self.has_joined() { "its node is in a cluster" } else { "it has settings that would be lost" };
-            let hint = "give the same options as before, or change these keys in the file yourself";
+            let hint = if self.has_joined() && differences.iter().any(|line| line.contains("http.public_url")) {
+                "give the same options as before; to change the registry's name, start the node, and begin with \
+                 `cluster-cli dns set NAME` (see docs/operating/dns.md)"
+            } else {
+                "give the same options as before, or change these keys in the file yourself"
+            };
             let message = format!("{path} is not overwritten, because {reason}");
             Error::new(ErrorKind::Refused, message, hint).with_details(differences)
         })?;

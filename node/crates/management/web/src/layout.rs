@@ -175,6 +175,8 @@ fn sidebar(request: &PageRequest, current: Nav) -> Html {
                     (links(&[Nav::Regions, Nav::Repositories]))
                     @if request.can_view() || !request.api.administered_prefixes().is_empty() {
                         (links(&[Nav::Namespaces, Nav::Deployed, Nav::Pulls]))
+                    } @else if request.viewer.name().is_some() {
+                        (links(&[Nav::Namespaces]))
                     }
                     (links(&[Nav::Trash]))
                     @if request.viewer.name().is_some() { (links(&[Nav::Account])) }

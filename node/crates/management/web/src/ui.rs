@@ -6,6 +6,7 @@ mod icons;
 mod links;
 mod tables;
 mod values;
+mod wording;
 
 pub(crate) use blocks::{
     badge, block_badge, card, card_with, chip, disclosure, empty, facts, meter, non_empty, notice, panel, public_badge,
@@ -19,3 +20,4 @@ pub(crate) use values::{
     ago, code, count, digest, duration, format_count, format_duration, format_size, none, plural, prose, sentence,
     short_digest, short_name, size, text, timestamp,
 };
+pub(crate) use wording::{in_past_tense, with_field_names, without_flags};

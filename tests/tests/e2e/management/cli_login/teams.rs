@@ -98,12 +98,15 @@ async fn result_states_what_is_in_effect() {
         lead.run(line).await;
     }
     for (line, warning) in [
-        ("gate remove payments --yes", "the operators' gate for `payments` still applies"),
+        ("gate remove payments --yes", "the operators' gate for `payments` stays, and still applies"),
+        ("policy remove payments --yes", "the operators' policy for `payments` stays"),
         ("revoke web payments/api", "through the grant to @payments/devs on payments"),
         ("group remove payments/devs web", "revokes its 1 grant"),
     ] {
         lead.fails(0, line, warning).await;
     }
+    lead.fails(1, "gate remove payments --yes", "the operators' gate for `payments` stays").await;
+    lead.fails(1, "policy remove payments --yes", "nothing was removed").await;
 }
 
 #[tokio::test]

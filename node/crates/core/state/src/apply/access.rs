@@ -118,7 +118,7 @@ impl ApplyContext<'_> {
     }
 
     /// Like [`crate::access::AccessControl::owner_of`].
-    fn owner_of<'a>(&self, name: &'a str) -> Result<Option<&'a str>, ApplyError> {
+    pub(super) fn owner_of<'a>(&self, name: &'a str) -> Result<Option<&'a str>, ApplyError> {
         let Some(owner) = robot_owner(name) else { return Ok(None) };
         Ok(if self.is_user(name)? { None } else { Some(owner) })
     }
@@ -153,7 +153,7 @@ impl ApplyContext<'_> {
         require(self.state.contains_key(&key)?, InvalidCommand::UnknownPrincipal)?;
         self.has_removed_team_robot = self.namespace_of(name)?.is_some();
         self.delete_account_rows(name)?;
-        for space in [Space::Roles, Space::SsoUsers, Space::EndedSessions, Space::DisabledUsers] {
+        for space in [Space::Roles, Space::SsoUsers, Space::EndedSessions] {
             self.state.delete(named(space, name))?;
         }
         self.leave_team_groups(name)?;

@@ -1,9 +1,10 @@
-//! Disables and enables users, and lets users change their own password (format level 14 and later).
+//! Disables and enables accounts, and lets users change their own password (format level 14 and later).
 
 use domain::token::PASSWORD_HASH_PREFIX;
 
 use super::{ApplyContext, ApplyError, require};
 use crate::access::client_name;
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::{Refusal, TeamRefusal};
 use crate::rows::Principal;
 use crate::table::Error;
@@ -16,9 +17,15 @@ use crate::table::space::{self, Space};
 impl ApplyContext<'_> {
     pub(super) fn set_disabled(&mut self, name: &str, is_disabled: bool) -> Result<(), ApplyError> {
         let is_user = Principal::is_user_credential(&self.require_principal(name)?.credential);
-        require(is_user || !is_disabled, TeamRefusal::NotUser)?;
+        require(is_user || !is_disabled || self.can_disable_robots(), TeamRefusal::NotUser)?;
         let key = named(Space::DisabledUsers, name);
-        if self.state.contains_key(&key)? == is_disabled {
+        let was_disabled = self.state.contains_key(&key)?;
+        let is_client = self.client().is_some();
+        // An operator also takes over a robot that its user or team has disabled.
+        if !is_user && self.can_disable_robots() && (!is_client || was_disabled != is_disabled) {
+            self.state.set(named(Space::SelfDisabledRobots, name), (is_client && is_disabled).then_some(&Marker))?;
+        }
+        if was_disabled == is_disabled {
             return Ok(());
         }
         self.state.set(key, is_disabled.then_some(&Marker))?;
@@ -28,6 +35,23 @@ impl ApplyContext<'_> {
             self.revoke_tokens(account)?;
         }
         Ok(())
+    }
+
+    pub(super) fn can_disable_robots(&self) -> bool {
+        self.meta.format_level >= SAFE_DEFAULTS_LEVEL
+    }
+
+    /// A user may disable their own robots and those of their namespaces, and enable those that no operator disabled.
+    pub(super) fn authorize_disabling(&self, client: &str, name: &str, is_disabled: bool) -> Result<(), ApplyError> {
+        require(self.can_disable_robots(), Refusal::Denied)?;
+        let user = self.acting_user(client)?;
+        match self.namespace_of(name)? {
+            Some(namespace) => self.require_admin(&user, namespace)?,
+            None => require(self.owner_of(name)? == Some(client), Refusal::Denied)?,
+        }
+        let is_by_operator = self.state.contains_key(&named(Space::DisabledUsers, name))?
+            && !self.state.contains_key(&named(Space::SelfDisabledRobots, name))?;
+        require(is_disabled || !is_by_operator, Refusal::Denied)
     }
 
     /// Ends all tokens and sessions of an account. Only its current secret stays valid.

@@ -71,6 +71,8 @@ impl ApplyContext<'_> {
             self.retire_secret(&row.credential)?;
         }
         self.state.delete(space::principal(name))?;
+        self.state.delete(named(Space::DisabledUsers, name))?;
+        self.state.delete(named(Space::SelfDisabledRobots, name))?;
         self.state.delete(named(Space::RobotLifetimes, name))?;
         self.state.delete(named(Space::PreviousSecrets, name))?;
         self.state.delete(named(Space::RobotUses, name))

@@ -36,6 +36,9 @@ impl ApplyContext<'_> {
                 // Security control: description-requires-push
                 return self.check_permission(client, repository, Actions::PUSH, &[]);
             }
+            TeamChange::SetDisabled { name, is_disabled } => {
+                return self.authorize_disabling(client, name, *is_disabled);
+            }
             _ => return Err(Refusal::Denied.into()),
         };
         self.require_admin(&self.acting_user(client)?, namespace)

@@ -17,7 +17,8 @@ pub enum TeamChange {
     SetDescription { repository: RepositoryName, text: String },
     /// Lets the teams under a prefix use the CI identities of an issuer, or withdraws that approval.
     ApproveIssuer { url: String, prefix: String, is_approved: bool },
-    /// Ends or restores the access of a user and the user's robots. Their grants and groups stay.
+    /// Ends or restores the access of a user and the user's robots or, since format level 21, of one robot. Their
+    /// grants and groups stay.
     SetDisabled { name: String, is_disabled: bool },
     /// Replaces a user's password hash, if it still equals `before`. Ends the user's sessions and tokens.
     ChangePassword { name: String, before: String, after: String },

@@ -26,7 +26,7 @@ pub enum TeamRefusal {
         ApprovedIssuer::URL_BYTES_MAX
     )]
     IssuerUrl,
-    #[error("only a user can be disabled; to end a robot's access, renew or remove it")]
+    #[error("a robot can be disabled only once the upgrade has finished; until then, renew or remove it")]
     NotUser,
     #[error("the account has no password; change the password at the single sign-on provider, or renew the robot")]
     NoPassword,

@@ -27,7 +27,7 @@ pub struct Principal {
     pub sso: Option<SsoUser>,
     /// The groups that teams have assigned, as `NAMESPACE/NAME`, sorted.
     pub team_groups: Vec<String>,
-    /// Set while an operator has disabled the user.
+    /// Set while the account is disabled.
     pub is_disabled: bool,
     /// May have expired. See `AccessControl::previous_secret`.
     pub previous_secret: Option<Box<PreviousSecret>>,

@@ -88,6 +88,11 @@ impl View {
         Ok(self.rows.row(&named(Space::RobotLifetimes, name))?.map(|RobotLifetime(ms)| ms))
     }
 
+    /// True if a robot is disabled by its user or its team, who may then enable it again.
+    pub fn is_self_disabled(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.rows.contains_key(&named(Space::SelfDisabledRobots, name))?)
+    }
+
     pub fn robot_uses(&self, name: &str) -> Result<rows::RobotUses, Error> {
         Ok(self.rows.row(&named(Space::RobotUses, name))?.unwrap_or_default())
     }

@@ -38,6 +38,9 @@ impl Mutation for SetPolicyRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         if team::is_target(context, self) {
+            if self.remove {
+                team::check_removable(context, &self.prefix)?;
+            }
             let mut settings = team::own(context.view(), &self.prefix)?;
             settings.apply(self);
             return PutTeamPolicy { namespace: self.prefix.clone(), settings }.plan(context).await;

@@ -22,8 +22,11 @@ use state::rows::Principal;
 use self::first_grant::FirstGrant;
 pub use self::login::RobotLogin;
 use crate::accounts::access::robot_use;
+use crate::runner::Precondition;
 use crate::syntax::{GLOB, NAME, ROBOT, team_namespace};
-use crate::types::{Groups, PreviousSecret, RemovePrincipalRequest, SetPrincipalRequest, WarningCode};
+use crate::types::{
+    Groups, PreviousSecret, RemovePrincipalRequest, SetPrincipalRequest, SetUserDisabledRequest, WarningCode,
+};
 use crate::{Change, Context, Error, Listing, Operation, Page};
 
 /// The default lifetime of a robot that has no owner.
@@ -45,6 +48,8 @@ pub struct Robot {
     pub federation: Option<Federation>,
     /// True if a team robot cannot log in, because an operator has withdrawn the approval of its identity provider.
     pub issuer_withdrawn: bool,
+    /// A disabled robot cannot log in. Its secret, grants and groups stay.
+    pub disabled: bool,
     /// 0 once the robot has expired. Null if it never expires.
     pub expires_in_ms: Option<u64>,
     /// The lifetime that the robot was last given. Null if it never expires, or that is not known.
@@ -121,6 +126,8 @@ pub struct PutRobot {
     #[serde(default)]
     #[schemars(length(max = 16), inner(pattern(GLOB.pattern)))]
     pub tags: Vec<String>,
+    /// Disables or enables an existing robot. Absent keeps its state.
+    pub disabled: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
@@ -147,6 +154,7 @@ fn describe(context: &Context, robot: &Principal) -> Result<Robot, Error> {
         role: context.access().role(&robot.name).map(|role| role.to_string()),
         federation: Federation::of(robot),
         issuer_withdrawn: matches!(inactivity, Some(Inactivity::IssuerNotApproved)),
+        disabled: robot.is_disabled,
         expires_in_ms: robot.expires_ms.map(|end| end.saturating_sub(now_ms)),
         lifetime_ms: context.view().robot_lifetime_ms(&robot.name)?.filter(|_| robot.expires_ms.is_some()),
         last_used_ms,
@@ -232,8 +240,12 @@ pub async fn put(context: &Context, input: PutRobot) -> Result<Change<RobotLogin
     if before.is_some_and(Principal::is_user) {
         return Err(Error::precondition(format!("`{}` is a user, not a robot", input.robot), "choose another name"));
     }
+    if before.is_none() && input.disabled == Some(true) {
+        let message = format!("there is no robot `{}` to disable", input.robot);
+        return Err(Error::precondition(message, "list the robots to check the name"));
+    }
     let grant = FirstGrant::check(context, &input).await?;
-    let PutRobot { robot, ttl_ms, groups, federation, .. } = input;
+    let PutRobot { robot, ttl_ms, groups, federation, disabled, .. } = input;
     // A client may send back what it has read, so only what differs goes into the request.
     let federation = federation.filter(|login| before.and_then(Federation::of).as_ref() != Some(login));
     let groups = groups.filter(|names| names.iter().sorted().dedup().ne(before.iter().flat_map(|robot| &robot.groups)));
@@ -245,6 +257,15 @@ pub async fn put(context: &Context, input: PutRobot) -> Result<Change<RobotLogin
     let mut change = write.run(&request).await?.map(|_| robot_login(context, &robot, secret, federation));
     if ttl_ms.is_some() && !request.is_new {
         change.warn(WarningCode::NoEffect, ["an existing robot keeps its lifetime until it is renewed"]);
+    }
+    if let Some(is_disabled) = disabled.filter(|_| !request.is_new) {
+        let switch = SetUserDisabledRequest { name: robot, is_disabled, is_robot: true };
+        let switched = if change.changed {
+            context.clone().with_precondition(Precondition::default()).run(&switch).await?
+        } else {
+            write.run(&switch).await?
+        };
+        change = change.then(switched);
     }
     match grant {
         Some(grant) => grant.store(change).await,

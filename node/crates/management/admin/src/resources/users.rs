@@ -109,7 +109,7 @@ pub async fn put(context: &Context, PutUser { user, password, groups, disabled }
     }
     let stored = write.run(&request).await?.map(drop);
     let Some(is_disabled) = disabled else { return Ok(stored) };
-    let request = SetUserDisabledRequest { name: user, is_disabled };
+    let request = SetUserDisabledRequest { name: user, is_disabled, is_robot: false };
     let disabled = match stored.changed {
         false => write.run(&request).await?,
         // The user does not exist, so `apply` would refuse.

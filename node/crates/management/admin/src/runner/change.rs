@@ -96,7 +96,9 @@ impl Summary {
         match self.action {
             None | Some(Action::Set | Action::Plan) => self.to_string(),
             Some(Action::Leave) => format!("Left {}", self.subject),
-            Some(Action::Send | Action::Redeliver | Action::Scan) => format!("Requested: {self}"),
+            Some(action @ (Action::Send | Action::Redeliver | Action::Scan)) => {
+                format!("Started to {} {}", action.to_string().to_lowercase(), self.subject)
+            }
             Some(regular) => format!("{}ed {}", regular.to_string().trim_end_matches('e'), self.subject),
         }
     }
@@ -140,6 +142,11 @@ pub struct Warning {
 }
 
 impl<T> Change<T> {
+    /// The summary of a dry run, or of a finished change in the past tense.
+    pub fn sentence(&self) -> String {
+        if self.dry_run { self.summary.to_string() } else { self.summary.in_past_tense() }
+    }
+
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Change<U> {
         let Change {
             dry_run,

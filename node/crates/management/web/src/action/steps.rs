@@ -22,7 +22,7 @@ fn page(flow: &Flow, current: Step, error: Option<&api::Error>, body: Html) -> P
                 li aria-current=[(step == current).then_some("step")] { (label) }
             }
         }
-        @if let Some(error) = error { (error_page::notice(&error.clone().for_viewer(&flow.request.viewer))) }
+        @if let Some(error) = error { (error_page::notice(&for_form(error.clone().for_viewer(&flow.request.viewer)))) }
         (body)
     };
     Page {
@@ -30,6 +30,11 @@ fn page(flow: &Flow, current: Step, error: Option<&api::Error>, body: Html) -> P
         subtitle: flow.form.intro.clone().filter(|_| current != Step::Done),
         ..Page::new(flow.form.nav, &flow.form.title, body)
     }
+}
+
+fn for_form(error: api::Error) -> api::Error {
+    let remedy = ui::without_flags(error.hint()).into();
+    api::Error { message: ui::without_flags(&error.message), remedy, ..error }
 }
 
 pub(super) fn blank_form(flow: &Flow) -> Page {

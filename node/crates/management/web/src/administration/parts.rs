@@ -133,17 +133,19 @@ pub(crate) fn outcome<T>(change: &Change<T>) -> Outcome {
 
 /// `extra` comes before the change's details.
 pub(crate) fn outcome_with<T>(change: &Change<T>, extra: Html) -> Outcome {
-    let summary = if change.dry_run { change.summary.to_string() } else { change.summary.in_past_tense() };
-    Outcome::new(summary, &change.command).details(html! {
+    Outcome::new(change.sentence(), &change.command).details(html! {
         (extra)
-        @if !change.details.is_empty() { ul.changes { @for line in &change.details { li { (detail(line)) } } } }
+        @if !change.details.is_empty() {
+            ul.changes { @for line in &change.details { li { (detail(line, change.dry_run)) } } }
+        }
         (ui::warnings(change))
     })
 }
 
-fn detail(detail: &Detail) -> Html {
+fn detail(detail: &Detail, is_dry_run: bool) -> Html {
     match detail {
-        Detail::Effect(line) => ui::text(line),
+        Detail::Effect(line) if is_dry_run => ui::text(&ui::with_field_names(line)),
+        Detail::Effect(line) => ui::text(&ui::in_past_tense(&ui::with_field_names(line))),
         Detail::Value(setting, value) => html! { span.muted { (setting) } (ui::text(value)) },
         Detail::Difference { setting, before, after } => html! {
             span.muted { (setting) }

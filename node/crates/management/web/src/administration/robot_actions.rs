@@ -1,4 +1,4 @@
-//! Creates robots together with their first grant, and renews, edits and deletes them.
+//! Creates robots together with their first grant, and renews, edits, disables and deletes them.
 
 use api::resources::robots::{self, Federation, PutRobot, RenewRobot, Robot, RobotLogin, RobotName};
 use api::{Access, Error, Operation, Resource};
@@ -16,8 +16,10 @@ const NEW_TEAM: &str = "/console/robot/new";
 pub(super) const EDIT: &str = "/console/robot/edit";
 pub(super) const RENEW: &str = "/console/robot/renew";
 pub(super) const DELETE: &str = "/console/robot/delete";
+pub(super) const DISABLE: &str = "/console/robot/disable";
+pub(super) const ENABLE: &str = "/console/robot/enable";
 
-pub(super) fn actions() -> [Route; 6] {
+pub(super) fn actions() -> [Route; 8] {
     [
         action::route(NEW, Access::Account, new_form, create),
         action::route(NEW_OWN, Access::Account, new_form, create),
@@ -25,6 +27,8 @@ pub(super) fn actions() -> [Route; 6] {
         action::route(EDIT, Access::Account, change_form, edit),
         action::route(RENEW, Access::Account, change_form, renew),
         action::route(DELETE, Access::Account, change_form, delete),
+        action::route(DISABLE, Access::Account, change_form, set_disabled),
+        action::route(ENABLE, Access::Account, change_form, set_disabled),
     ]
 }
 
@@ -194,6 +198,8 @@ async fn change_form(request: PageRequest) -> Result<Form, Error> {
             .field(lifetime)
             .field(Field::text("overlap", "Overlap").help("How long the current secret keeps working, such as `24h`."))
             .destructive(&name),
+        DISABLE => form("Disable robot", "Disable robot").intro("Ends all access of the robot at once."),
+        ENABLE => form("Enable robot", "Enable robot").intro("The robot logs in as it did before."),
         _ => form("Delete robot", "Delete robot").intro("Also deletes its grants. Its images stay.").destructive(&name),
     })
 }
@@ -201,6 +207,12 @@ async fn change_form(request: PageRequest) -> Result<Form, Error> {
 async fn edit(request: PageRequest) -> Result<Outcome, Error> {
     let (robot, groups) = (request.get("name").to_owned(), Some(input::words(&request, "groups")));
     Ok(parts::outcome(&robots::put(&request.api, PutRobot { robot, groups, ..PutRobot::default() }).await?))
+}
+
+async fn set_disabled(request: PageRequest) -> Result<Outcome, Error> {
+    let robot = request.get("name").to_owned();
+    let input = PutRobot { robot, disabled: Some(request.path == DISABLE), ..PutRobot::default() };
+    Ok(parts::outcome(&robots::put(&request.api, input).await?))
 }
 
 async fn renew(request: PageRequest) -> Result<Outcome, Error> {

@@ -6,7 +6,7 @@ use api::resources::namespaces::{NamespaceListing, access};
 use api::resources::robots::{self, Federation, ListRobots, Robot};
 use maud::{Html, html};
 
-use super::robot_actions::{DELETE, EDIT, RENEW, get};
+use super::robot_actions::{DELETE, DISABLE, EDIT, ENABLE, RENEW, get};
 use super::{grants, input, parts};
 use crate::{Icon, Page, PageRequest, Tone, ui};
 
@@ -41,6 +41,7 @@ fn login_method(robot: &Robot) -> Html {
     html! {
         @if let Some(login) = &robot.federation { "OIDC: " (ui::text(&login.issuer)) } @else { "Secret" }
         @if robot.issuer_withdrawn { " " (ui::badge(Tone::BAD, "Not approved")) }
+        @if robot.disabled { " " (ui::badge(Tone::PAUSED, "Disabled")) }
     }
 }
 
@@ -156,6 +157,11 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         }
         @if has_buttons {
             (ui::button("Renew", &parts::named(RENEW, name)))
+            @if robot.disabled {
+                (ui::button("Enable robot", &parts::named(ENABLE, name)))
+            } @else {
+                (ui::button("Disable robot", &parts::named(DISABLE, name)))
+            }
             (ui::danger_button("Delete robot", &parts::named(DELETE, name)))
         }
     };

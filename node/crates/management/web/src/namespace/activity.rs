@@ -79,6 +79,8 @@ fn describe(entry: &Activity) -> &str {
         "group.set" => "Group saved",
         "group.remove" => "Group deleted",
         "robot.set" => "Robot saved",
+        "robot.disable" => "Robot disabled",
+        "robot.enable" => "Robot enabled",
         "robot.remove" => "Robot deleted",
         "team.policy.set" | "team.policy.remove" => "Policy changed",
         "policy.set" | "policy.remove" => "Operator policy changed",

@@ -30,20 +30,22 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     let rows = html! {
         @for namespace in &page.items {
             @let name = &namespace.name;
+            @let repositories = ui::url("/console/repositories", &[("prefix", name.as_str())]);
+            @let url = if namespace.limited { repositories } else { NamespaceTab::OVERVIEW.url(name) };
             tr id={ "namespace-" (name) } {
                 td { div.row {
-                    (parts::name_link(Icon::FOLDER, name, &NamespaceTab::OVERVIEW.url(name)))
+                    (parts::name_link(Icon::FOLDER, name, &url))
                     (ui::public_badge(&request, name))
                         @if namespace.state != "active" { (ui::badge(Tone::WARNING, "Removed")) }
                 } }
-                td { (parts::chips(&namespace.admins)) }
+                td { @if namespace.limited { span.muted { "Hidden" } } @else { (parts::chips(&namespace.admins)) } }
             }
         }
     };
     let explanation = if request.can_view() {
         "A namespace is a repository prefix with an admin, who manages its grants, robots, policy and webhooks."
     } else {
-        "You are not an admin of any namespace. An operator can create one for your team."
+        "You have no access to any namespace. Ask its admin for access, or an operator to create one for your team."
     };
     let empty = ui::empty(Icon::FOLDER, "No namespaces yet", explanation, html! {});
     let body = html! {

@@ -121,7 +121,7 @@ async fn pause(request: PageRequest, paused: bool) -> Result<Outcome, api::Error
 }
 
 fn outcome(change: api::Change) -> Outcome {
-    Outcome::new(change.summary.to_string(), &change.command).details(html! {
+    Outcome::new(change.sentence(), &change.command).details(html! {
         @if !change.details.is_empty() { ul { @for line in &change.details { li { (line) } } } }
         (ui::warnings(&change))
     })

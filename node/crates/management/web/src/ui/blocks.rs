@@ -5,6 +5,7 @@ use maud::{Html, ToHtml, html};
 use super::controls::command;
 use super::icons::{Icon, Tone, icon};
 use super::values::{prose, sentence, text};
+use super::wording::{in_past_tense, without_flags};
 use crate::PageRequest;
 
 /// A state as word, shape and colour.
@@ -122,7 +123,9 @@ pub(crate) fn disclosure(summary: &str, body: Html) -> Html {
 }
 
 pub(crate) fn warnings<T>(change: &api::Change<T>) -> Html {
-    html! { @for warning in &change.warnings { (notice(Tone::WARNING, &sentence(&warning.text), "", "")) } }
+    let texts = change.warnings.iter().map(|warning| without_flags(&warning.text));
+    let texts = texts.map(|text| if change.dry_run { text } else { in_past_tense(&text) });
+    html! { @for text in texts { (notice(Tone::WARNING, &sentence(&text), "", "")) } }
 }
 
 pub(crate) fn non_empty(markup: Html) -> Option<Html> {

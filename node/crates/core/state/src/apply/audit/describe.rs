@@ -14,7 +14,7 @@ use crate::command::MemberFlag::{Cordoned, LeaseExcluded, Paused};
 use crate::command::details::{describe_expiry, prefix_or_all, retention_details};
 use crate::command::{
     AuthChange, Command, ConsensusChange, DnsChange, EventsChange, LoginFailures, NewNode, PutManifest, SetPolicy,
-    SetPrincipal, TrashChange, WebhookChange,
+    SetPrincipal, TeamChange, TrashChange, WebhookChange,
 };
 use crate::level::TEAMS_LEVEL;
 use crate::outcome::Outcome;
@@ -127,6 +127,15 @@ fn describe_address(node: domain::NodeId, address: &str) -> AuditRecord {
 }
 
 impl ApplyContext<'_> {
+    fn describe_team_change(&self, change: &TeamChange) -> Result<Option<AuditRecord>, Error> {
+        Ok(match change {
+            TeamChange::SetDisabled { name, is_disabled } if self.can_disable_robots() && !self.is_user(name)? => {
+                Some(AuditRecord::new(if *is_disabled { "robot.disable" } else { "robot.enable" }, name))
+            }
+            _ => change.is_audited().then(|| change.describe().into()),
+        })
+    }
+
     /// Describes a command for the audit log. Returns `None` if the command is not audited.
     pub(super) fn describe_command(&self, command: &Command, outcome: &Outcome) -> Result<Option<AuditRecord>, Error> {
         let region = |id| self.region_label(id);
@@ -163,7 +172,7 @@ impl ApplyContext<'_> {
             Command::Trash(change) => return Ok(describe_trash(change, outcome)),
             Command::Expire(request) => return Ok(self.describe_expiry(request.repository.as_str())),
             Command::Remote(change) => return Ok(change.is_audited().then(|| change.describe().into())),
-            Command::Team(change) => return Ok(change.is_audited().then(|| change.describe().into())),
+            Command::Team(change) => return self.describe_team_change(change),
             Command::Gate(change) => return Ok(change.is_operator_change().then(|| change.describe().into())),
             Command::ReportDeployments(report) if report.is_removal && report.removed.is_empty() => {
                 AuditRecord::new("reporter.remove", report.reporter.as_str())

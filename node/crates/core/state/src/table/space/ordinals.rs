@@ -210,6 +210,8 @@ pub(crate) enum Space {
     RetiredSecrets = 0x88,
     /// `robot` → the lifetime that it was last given, in milliseconds.
     RobotLifetimes = 0x89,
+    /// `robot` → empty. Present while it is disabled by its user or its team, and not by an operator.
+    SelfDisabledRobots = 0x8a,
     /// `name` → upstream.
     Upstreams = 0x90,
     /// `name` → import job.
@@ -258,7 +260,7 @@ pub(crate) enum Space {
     TeamPolicies = 0xc2,
     /// `url ‖ 0 ‖ prefix` → empty. Present if teams under the prefix may use the issuer.
     ApprovedIssuers = 0xc3,
-    /// `user` → empty. Present while the user is disabled.
+    /// `account` → empty. Present while the user or robot is disabled.
     DisabledUsers = 0xc4,
     /// `repository` → description.
     Descriptions = 0xc5,

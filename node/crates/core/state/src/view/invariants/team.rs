@@ -31,6 +31,10 @@ pub(super) fn check(rows: &Rows<'_>) {
     for name in rows.keys::<String>(Space::DisabledUsers) {
         assert!(accounts.contains_key(&name), "disabled user {name} does not exist");
     }
+    for name in rows.keys::<String>(Space::SelfDisabledRobots) {
+        assert!(accounts.get(&name).is_some_and(|account| !account.is_user()), "{name} is not a robot");
+        assert!(rows.0.contains_key(&named(Space::DisabledUsers, &name)).unwrap(), "{name} is not disabled");
+    }
     for name in rows.keys::<RepositoryName>(Space::Descriptions) {
         assert!(rows.0.repository(&name).unwrap().is_some(), "the description of {name} has no repository");
     }

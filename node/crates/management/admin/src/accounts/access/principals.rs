@@ -9,12 +9,13 @@ use domain::role::{RESERVED_NAMES, USER_NAME_RULE, is_operator_name, is_user_nam
 use domain::text::shell_word;
 use domain::token::{OIDC_PREFIX, ROBOT_HASH_PREFIX};
 use domain::units::exact_duration;
+use health::units::count;
 use itertools::Itertools;
-use state::Resource;
 use state::access::AccessControl;
 use state::command::{AuthChange, Command, NO_EXPIRY, SetPrincipal, TeamChange};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::Principal;
+use state::{Resource, SAFE_DEFAULTS_LEVEL};
 
 use super::warnings;
 use crate::error::{Remedy, Step, VERSION_HINT};
@@ -65,6 +66,8 @@ impl Mutation<SetPrincipalResponse> for SetPrincipalRequest {
         let mut plan =
             if is_user { describe_user(self, before, groups) } else { describe_robot(context, self, groups) };
         plan = warn_about_overlap(plan, context.access(), self);
+        let stays_disabled = !is_user && self.ttl_ms.is_some() && before.is_some_and(|robot| robot.is_disabled);
+        plan = plan.warn(WarningCode::NoEffect, stays_disabled.then_some("the robot stays disabled"));
         for group in old.symmetric_difference(groups) {
             plan = warnings::of_group(plan, context.access(), group, |user| user == self.name);
         }
@@ -169,7 +172,7 @@ fn describe_user(request: &SetPrincipalRequest, before: Option<&Principal>, grou
         Some(_) => passwd.and(groups_command(name, groups)),
     };
     if before.is_some() && !request.kept.is_empty() {
-        details.push(Detail::Effect("Change the password, and end all sessions".to_owned()));
+        details.extend(["Change the password", "End all sessions"].map(|line| Detail::Effect(line.to_owned())));
     }
     Plan::put(before.is_some(), &format!("the user {name}"), details, command)
 }
@@ -252,7 +255,7 @@ impl Mutation for RemovePrincipalRequest {
         let command = CliCommand::new(kind).flag("remove").arg(name);
         let plan = Plan::new(Action::Delete, format!("the {kind} {name}"), command)
             .effects(robots.iter().map(|robot| format!("Delete the robot {robot}")))
-            .effects((grants > 0).then(|| format!("Grants to revoke: {grants}")))
+            .effects((grants > 0).then(|| format!("Revoke {}", count(grants as u64, "grant"))))
             .proposing(Command::Auth(AuthChange::RemovePrincipal { name: name.clone() }));
         let lost = (!robots.is_empty()).then(|| format!("their robots are deleted too: {}", robots.iter().join(", ")));
         Ok(warnings::of_lost_account(plan, context, name).warn(WarningCode::DataLoss, lost).rate_limited())
@@ -262,7 +265,11 @@ impl Mutation for RemovePrincipalRequest {
 #[boxed]
 impl Mutation for SetUserDisabledRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
-        caller.authorize(Operation::SetUserDisabled)
+        if self.is_robot {
+            authorize(caller, &self.name, Operation::SetUserDisabled)
+        } else {
+            caller.authorize(Operation::SetUserDisabled)
+        }
     }
 
     fn resource(&self, _: &Context) -> Option<Resource> {
@@ -270,19 +277,50 @@ impl Mutation for SetUserDisabledRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
-        let SetUserDisabledRequest { name, is_disabled } = self.clone();
-        let subject = format!("the user {name}");
-        let plan = if is_disabled {
-            let plan = Plan::new(Action::Disable, &subject, CliCommand::new("user disable").arg(&name));
-            warnings::of_lost_account(plan, context, &name)
-                .effects(["End the sessions, tokens and transfers of the user and their robots"])
-        } else {
-            Plan::new(Action::Enable, &subject, CliCommand::new("user enable").arg(&name))
-                .effects(["Let the user and their robots log in again"])
+        let SetUserDisabledRequest { name, is_disabled, is_robot } = self.clone();
+        let account = context.access().account(&name);
+        let (action, verb) = if is_disabled { (Action::Disable, "disable") } else { (Action::Enable, "enable") };
+        let (kind, other) = if is_robot { ("robot", "user") } else { ("user", "robot") };
+        if account.is_some_and(|account| account.is_user() == is_robot) {
+            let hint = Remedy::command(format!("cluster-cli {other} {verb} {}", shell_word(&name)));
+            return Err(Error::precondition(format!("`{name}` is a {other}, not a {kind}"), hint));
+        }
+        let is_self_disabled = context.view().is_self_disabled(&name)?;
+        if let Some(robot) = account.filter(|_| is_robot) {
+            check_robot_switch(context, robot, is_disabled, is_self_disabled)?;
+        }
+        let effect = match (is_robot, is_disabled) {
+            (true, true) => "End the tokens and transfers of the robot",
+            (true, false) => "Let the robot log in again",
+            (false, true) => "End the sessions, tokens and transfers of the user and their robots",
+            (false, false) => "Let the user and their robots log in again",
         };
-        let is_unchanged =
-            context.access().account(&name).is_some_and(|it| it.is_user() && it.is_disabled == is_disabled);
+        let subject = format!("the {kind} {name}");
+        let mut plan = Plan::new(action, &subject, CliCommand::new(kind).flag(verb).arg(&name)).effects([effect]);
+        if is_disabled {
+            plan = warnings::of_lost_account(plan, context, &name);
+        }
+        // Afterwards, only an operator can enable the robot.
+        let takes_over = is_self_disabled && context.may(Operation::SetUserDisabled);
+        let is_unchanged = !takes_over && account.is_some_and(|account| account.is_disabled == is_disabled);
         let command = Command::Team(TeamChange::SetDisabled { name, is_disabled });
-        Ok(plan.unchanged_if(is_unchanged, &subject).proposing(command))
+        Ok(plan.unchanged_if(is_unchanged, &subject).proposing(command).rate_limited())
     }
+}
+
+fn check_robot_switch(
+    context: &Context,
+    robot: &Principal,
+    disable: bool,
+    is_self_disabled: bool,
+) -> Result<(), Error> {
+    let active = context.view().meta()?.map_or(0, |meta| meta.format_level);
+    if disable && active < SAFE_DEFAULTS_LEVEL {
+        return Err(Refusal::LevelNotActive { needed: SAFE_DEFAULTS_LEVEL, active }.into());
+    }
+    if !disable && robot.is_disabled && !is_self_disabled && !context.may(Operation::SetUserDisabled) {
+        let message = format!("an operator has disabled the robot `{}`", robot.name);
+        return Err(context.denied(message, "ask an operator to enable it"));
+    }
+    Ok(())
 }

@@ -51,6 +51,28 @@ pub fn inherited(view: &View, namespace: &str) -> Result<Vec<PolicyLayer>, State
     Ok(merge(layers.filter(|layer| !layer.is_team || layer.prefix != namespace)))
 }
 
+/// For the removal of a team's policy: says that the operators' nearest policy stays, unless that is only the default.
+pub fn operators_policy_stays(view: &View, namespace: &str) -> Result<Option<String>, StateError> {
+    for prefix in policy::ancestors(namespace).filter(|prefix| !prefix.is_empty()) {
+        if view.stored_policy(prefix)?.is_some() {
+            return Ok(Some(format!("the operators' policy for {} stays", describe_prefix(prefix))));
+        }
+    }
+    Ok(None)
+}
+
+/// Fails if the namespace has only a policy of the operators, because the caller probably means that one.
+pub(crate) fn check_removable(context: &Context, namespace: &str) -> Result<(), Error> {
+    let view = context.view();
+    match operators_policy_stays(view, namespace)? {
+        Some(stays) if view.team_policy(namespace)?.is_none() => {
+            let message = format!("nothing was removed, because `{namespace}` has no team policy; {stays}");
+            Err(Error::not_found(message, "only an operator can remove the operators' policy"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The settings of operators and teams on longer prefixes.
 pub fn below(view: &View, namespace: &str) -> Result<Vec<PolicyLayer>, StateError> {
     let start = format!("{namespace}/");

@@ -26,6 +26,9 @@ pub(super) fn preview(
         findings.warnings.extend(team::overruled(&after, namespace)?);
         findings.warnings.extend(ineffective::warnings(&after, namespace, &named, visibility)?);
         findings.warnings.extend(still_applying(&team::own(view, namespace)?, settings, &after, namespace)?);
+        if *settings == TeamSettings::default() {
+            findings.warnings.extend(team::operators_policy_stays(&after, namespace)?);
+        }
         findings.effective.push(effective_to_api(&after, namespace)?);
         let new_trash_ms = after.deletion_rules(namespace)?.trash_ms;
         if new_trash_ms < view.deletion_rules(namespace)?.trash_ms {

@@ -49,20 +49,35 @@ fn summary(context: &Context, name: String, is_created: Option<bool>) -> Result<
         public: access.is_public(&name),
         state: state.to_owned(),
         created: is_created == Some(true),
+        limited: false,
         name,
     })
 }
 
+/// True if the caller may pull from some part of the namespace. The permission to push includes that.
+fn is_usable(context: &Context, name: &str) -> Result<bool, Error> {
+    Ok(!context.visibility().prefixes_within(name).is_empty() && context.view().namespace_removal(name)?.is_none())
+}
+
+/// Lists the namespaces that the caller may manage or use.
 #[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<NamespaceSummary>, Error> {
     if !context.may(Operation::ListNamespaces) {
         context.require_account()?;
     }
     let scan = move |context: &Context| {
-        let mut readable = namespaces(context)?;
-        readable.retain(|name, _| context.may_read_namespace(name) && !context.visibility().is_removed(name));
-        let page = input.page(readable, |(name, _)| name.clone());
-        page.try_map(|(name, is_created)| summary(context, name, Some(is_created)))
+        let mut listed = Vec::new();
+        for (name, is_created) in namespaces(context)? {
+            let is_visible = context.may_read_namespace(&name) || is_usable(context, &name)?;
+            listed.extend((is_visible && !context.visibility().is_removed(&name)).then_some((name, is_created)));
+        }
+        input.page(listed, |(name, _)| name.clone()).try_map(|(name, is_created)| {
+            let full = summary(context, name, Some(is_created))?;
+            if context.may_read_namespace(&full.name) {
+                return Ok(full);
+            }
+            Ok(NamespaceSummary { admins: Vec::new(), created: false, limited: true, ..full })
+        })
     };
     context.blocking(scan).await
 }

@@ -109,6 +109,7 @@ pub async fn put(context: &Context, input: PutTeamPolicy) -> Result<Change, Erro
 #[boxed]
 pub async fn delete(context: &Context, NamespaceName { namespace }: NamespaceName) -> Result<Change, Error> {
     let missing = Error::not_found(format!("`{namespace}` has no team policy"), "there is nothing to remove");
-    let change = context.run(&PutTeamPolicy { namespace, settings: TeamSettings::default() }).await?;
-    if change.changed { Ok(change) } else { Err(missing) }
+    let removal = PutTeamPolicy { namespace, settings: TeamSettings::default() };
+    let change = context.run(&removal).await?;
+    if change.changed { Ok(change) } else { team::check_removable(context, &removal.namespace).and(Err(missing)) }
 }

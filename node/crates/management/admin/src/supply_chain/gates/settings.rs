@@ -120,7 +120,8 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         let subject = format!("the {kind} for {}", crate::syntax::describe_prefix(&prefix));
         let lost = context.view().gate(&id)?.map(|old| weakening::lost_protections(&old.gate, gate.as_ref()));
         let lost = Vec::from_iter(lost.iter().flatten().map(|phrase| format!("{subject} {phrase}")));
-        let mut response = SetGateResponse { settings: gate.clone().map(to_message), ..Default::default() };
+        let mut response =
+            SetGateResponse { settings: gate.clone().map(to_message), team: is_team, ..Default::default() };
         let command = |name| CliCommand::new(name).prefix(&prefix).flag_if(is_team, "--team");
         let plan = if let Some(gate) = &gate {
             check_effective(context.view(), &prefix, gate)?;
@@ -133,6 +134,7 @@ impl Mutation<SetGateResponse> for SetGateRequest {
             let command = new.append_to(command("gate set")).clearing(&new.cleared(old.as_ref()));
             Plan::put(old.is_some(), &subject, new.diff(old.as_ref()), command)
         } else {
+            check_removable(context, &id)?;
             Plan::new(Action::Remove, subject, command("gate remove"))
         };
         let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &id, gate.as_ref())?).rate_limited();
@@ -148,6 +150,39 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         }
         Ok(revision)
     }
+}
+
+/// The other gates that cover the prefix of the gate `id`, each with a phrase that names it.
+fn covering_gates(view: &View, id: &str) -> Result<Vec<(String, GateRow)>, Error> {
+    let mut gates = view.gates()?;
+    gates.retain(|(other, _)| other != id && covers(rows::Gate::prefix_of(other), rows::Gate::prefix_of(id)));
+    let name = |other: &str| {
+        let kind = if rows::Gate::is_team(other) { "the team gate" } else { "the operators' gate" };
+        format!("{kind} for {}", describe_prefix(rows::Gate::prefix_of(other)))
+    };
+    Ok(gates.into_iter().map(|(other, row)| (name(&other), row)).collect())
+}
+
+/// Names the gates that stay if the gate to remove does not exist, because the caller probably means one of them.
+fn check_removable(context: &Context, id: &str) -> Result<(), Error> {
+    let view = context.view();
+    let others = covering_gates(view, id)?;
+    if others.is_empty() || view.gate(id)?.is_some() {
+        return Ok(());
+    }
+    let prefix = rows::Gate::prefix_of(id);
+    let (missing, hint) = if !rows::Gate::is_team(id) {
+        ("no gate of the operators", "name the prefix of that gate; for a team's gate, add --team")
+    } else if context.may(Operation::SetGate) {
+        ("no team gate", "name the prefix of that gate; for the operators' gate, omit --team")
+    } else {
+        ("no team gate", "only an operator can remove the operators' gate")
+    };
+    let staying = Vec::from_iter(others.iter().map(|(name, _)| format!("{name} stays"))).join(", and ");
+    Err(Error::not_found(
+        format!("nothing was removed, because {} has {missing}; {staying}", describe_prefix(prefix)),
+        hint,
+    ))
 }
 
 /// Refuses a gate that would never check an image.
@@ -193,10 +228,12 @@ fn warnings(view: &View, id: &str, gate: Option<&rows::Gate>) -> Result<Vec<Stri
         warnings.push(format!("scan results in {scope} are deleted, except where a policy or another gate scans"));
     }
     if gate.is_none_or(|gate| gate.observe) {
-        let others = view.gates()?.into_iter().filter(|(other, row)| other != id && !row.gate.observe);
-        for (other, _) in others.filter(|(other, _)| covers(rows::Gate::prefix_of(other), prefix)) {
-            let kind = if rows::Gate::is_team(&other) { "the team gate" } else { "the operators' gate" };
-            warnings.push(format!("{kind} for {} still applies", describe_prefix(rows::Gate::prefix_of(&other))));
+        for (name, row) in covering_gates(view, id)? {
+            if !row.gate.observe {
+                warnings.push(format!("{name} stays, and still applies"));
+            } else if gate.is_none() {
+                warnings.push(format!("{name} stays, but only observes"));
+            }
         }
     }
     let Some(gate) = gate else { return Ok(warnings) };

@@ -73,7 +73,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
         ),
     ];
     let empty = if found.sites == 0 {
-        let explanation = "A site appears here once it follows this registry with `--follow` in its import.";
+        let explanation = "A site appears here once its import follows the changes of this registry.";
         ui::empty(Icon::SERVER, "No sites yet", explanation, html! {})
     } else {
         ui::empty(Icon::CHECK, "Every site is up to date", "No site has a lag, fails or is silent.", html! {})

@@ -1,4 +1,4 @@
-//! Generates commands for team robots, groups and policies, descriptions, refused pushes and disabled users.
+//! Generates commands for team robots, groups and policies, descriptions, refused pushes and disabled accounts.
 
 use super::{CommandGenerator, TAGS};
 use crate::apply::tests::access::{grant, password_user};
@@ -45,7 +45,10 @@ impl CommandGenerator {
                 let is_approved = !self.rng.one_in(3);
                 TeamChange::ApproveIssuer { url: ISSUER.to_owned(), prefix: namespace.to_owned(), is_approved }
             }
-            8 => TeamChange::SetDisabled { name: LEAD.to_owned(), is_disabled: self.rng.one_in(3) },
+            8 => {
+                let name = ACCOUNTS[self.rng.below(4)].to_owned();
+                TeamChange::SetDisabled { name, is_disabled: self.rng.one_in(3) }
+            }
             9 => {
                 let before = PASSWORD_HASH.to_owned();
                 TeamChange::ChangePassword { name: LEAD.to_owned(), before, after: "$argon2id$new".to_owned() }

@@ -1,12 +1,16 @@
-//! Tests disabled users and password changes.
+//! Tests disabled accounts and password changes.
 
-use super::{PASSWORD_HASH, access, as_lead, disable, group, last_audit, may_push, remove, setup};
+use super::{
+    PASSWORD_HASH, access, approve, as_lead, ci_identity, disable, group, last_audit, may_push, remove, setup,
+};
 use crate::access::Inactivity;
 use crate::apply::tests::access::{grant, is_denied, password_user, robot, run_as};
 use crate::apply::tests::fixture::Fixture;
 use crate::command::{AuthChange, Command, IdentityChange, SsoLink, TeamChange};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome, TeamRefusal};
 use crate::rows::SsoIssuer;
+use crate::view::invariants;
 
 const NEW_HASH: &str = "$argon2id$new";
 
@@ -79,9 +83,79 @@ fn single_sign_on_does_not_enable_a_user() {
 }
 
 #[test]
-fn only_an_existing_user_can_be_disabled() {
+fn disabled_robot_loses_access_until_it_is_enabled() {
+    for (name, other) in [("pay/ci", "lead+ci"), ("lead+ci", "pay/ci")] {
+        let mut fixture = with_robots();
+        let generation = access(&fixture).principal(name).unwrap().generation;
+        as_lead(&mut fixture, disable(name, true));
+        assert_eq!(last_audit(&fixture), format!("robot.disable {name}"));
+        assert_eq!([name, other, "lead"].map(|it| may_push(&mut fixture, it, "pay/app")), [false, true, true]);
+        as_lead(&mut fixture, disable(name, false));
+        assert_eq!(last_audit(&fixture), format!("robot.enable {name}"));
+        assert!(may_push(&mut fixture, name, "pay/app"), "{name}");
+        assert!(!access(&fixture).is_current(name, generation), "the earlier tokens of {name} work again");
+    }
+}
+
+#[test]
+fn team_cannot_enable_a_robot_that_an_operator_disabled() {
+    for lead_was_first in [false, true] {
+        let mut fixture = with_robots();
+        if lead_was_first {
+            as_lead(&mut fixture, disable("pay/ci", true));
+        }
+        fixture.run_ok(disable("pay/ci", true));
+        as_lead(&mut fixture, disable("pay/ci", true));
+        as_lead(&mut fixture, robot("pay/ci"));
+        assert!(is_denied(&run_as(&mut fixture, "lead", disable("pay/ci", false))));
+        assert!(!may_push(&mut fixture, "pay/ci", "pay/app"));
+        fixture.run_ok(disable("pay/ci", false));
+        assert!(may_push(&mut fixture, "pay/ci", "pay/app"));
+    }
+}
+
+#[test]
+fn user_disables_only_the_robots_that_they_manage() {
     let mut fixture = with_robots();
-    assert_eq!(fixture.run_refused(disable("pay/ci", true)), TeamRefusal::NotUser.into());
+    fixture.run_ok(robot("ci"));
+    for (client, name) in [("dev", "pay/ci"), ("dev", "lead+ci"), ("lead", "ci"), ("lead", "dev"), ("pay/ci", "pay/ci")]
+    {
+        assert!(is_denied(&run_as(&mut fixture, client, disable(name, true))), "{client} disabled {name}");
+    }
+}
+
+#[test]
+fn disabling_a_robot_does_not_hide_that_its_issuer_was_withdrawn() {
+    let mut fixture = setup();
+    for command in [approve("pay", true), ci_identity("pay/ci"), disable("pay/ci", true), approve("pay", false)] {
+        fixture.run_ok(command);
+    }
+    assert_eq!(access(&fixture).inactivity("pay/ci"), Some(Inactivity::IssuerNotApproved));
+}
+
+#[test]
+fn disabled_robot_leaves_no_rows_when_its_user_is_removed() {
+    let mut fixture = with_robots();
+    as_lead(&mut fixture, disable("lead+ci", true));
+    fixture.run_ok(remove("lead"));
+    invariants::check(fixture.database.read().unwrap(), false);
+}
+
+#[test]
+fn robots_cannot_be_disabled_below_level_21() {
+    let mut fixture = Fixture::initialized_at(SAFE_DEFAULTS_LEVEL - 1);
+    fixture.run_ok(Command::Auth(AuthChange::RequireLogin(true)));
+    fixture.run_ok(password_user("lead"));
+    fixture.run_ok(robot("lead+ci"));
+    assert_eq!(fixture.run_refused(disable("lead+ci", true)), TeamRefusal::NotUser.into());
+    assert!(is_denied(&run_as(&mut fixture, "lead", disable("lead+ci", false))));
+    fixture.run_ok(disable("lead+ci", false));
+    assert_eq!(last_audit(&fixture), "user.enable lead+ci");
+}
+
+#[test]
+fn only_an_existing_account_can_be_disabled() {
+    let mut fixture = with_robots();
     assert_eq!(fixture.run_refused(disable("unknown", true)), InvalidCommand::UnknownPrincipal.into());
     for command in [disable("dev", true), remove("dev"), password_user("dev")] {
         fixture.run_ok(command);
