@@ -3,6 +3,7 @@
 //! `--endpoint` and `--json` are accepted anywhere. A command supports them by flattening [`Endpoints`] or [`Output`]
 //! into its arguments. Any other command rejects them, so that they are never silently ignored.
 
+mod completion;
 mod references;
 
 use std::ffi::OsString;
@@ -10,11 +11,12 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Parser};
+use clap_complete::CompleteEnv;
 use itertools::Itertools as _;
 
 use crate::client::connect::accept_insecure;
 use crate::client::{Endpoints, consent, dry_run, omitted, registry, required_role};
-use crate::commands::{CliCommand, GROUPS, setup};
+use crate::commands::{CliCommand, GROUPS, manual, setup};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
@@ -62,8 +64,7 @@ pub(crate) struct Arguments {
 /// Parses the command line, or exits. `--endpoint` defaults to the cluster of the last `login`, `init` or `dev`, and
 /// otherwise to the node on this machine.
 pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
-    let mut saved = ConfigDirectory::find().map(|home| home.current_endpoints()).unwrap_or_default();
-    saved.retain(|endpoint| registry::endpoint(endpoint).is_ok());
+    let mut saved = saved_endpoints();
     let drill = if saved.is_empty() { None } else { setup::local_drill() };
     if saved.is_empty() {
         saved.extend(setup::installed_node());
@@ -79,6 +80,24 @@ pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
     }
     let words = references::rewrite(&command, &raw, &words).await?;
     Ok(try_parse(command, words.into_iter()).unwrap_or_else(exit))
+}
+
+fn saved_endpoints() -> Vec<String> {
+    let mut saved = ConfigDirectory::find().map(|home| home.current_endpoints()).unwrap_or_default();
+    saved.retain(|endpoint| registry::endpoint(endpoint).is_ok());
+    saved
+}
+
+/// Prints the candidates and exits, if a completion script has started this process. It must have no other thread yet.
+pub(crate) fn complete_if_asked() {
+    let with_candidates = || {
+        let mut saved = saved_endpoints();
+        if saved.is_empty() {
+            saved.extend(setup::installed_node());
+        }
+        completion::with_candidates(definition(""), &completion::Line::current(saved))
+    };
+    CompleteEnv::with_factory(with_candidates).var(manual::COMPLETE_VARIABLE).complete();
 }
 
 fn uses_default_endpoint(matches: &ArgMatches) -> bool {

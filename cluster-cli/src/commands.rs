@@ -27,7 +27,7 @@ mod leave;
 mod limit;
 pub(crate) mod listing;
 mod login;
-mod manual;
+pub(crate) mod manual;
 mod members;
 mod merge_region;
 mod mirror;
@@ -346,7 +346,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Bench(bench) => bench::run(bench).await,
         CliCommand::Doctor(options) => doctor::run(options).await,
         CliCommand::Debug(command) => debug::run(command).await,
-        CliCommand::Completions(options) => manual::completions(options, definition()),
+        CliCommand::Completions(options) => manual::completions(options),
         CliCommand::Man(options) => manual::man(options, definition()),
     }
 }

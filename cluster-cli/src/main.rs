@@ -49,6 +49,7 @@ fn run() -> Result<(), Failure> {
 
 fn main() -> ExitCode {
     platform::process::disable_core_dumps();
+    cli::complete_if_asked();
     let Err(failure) = run() else { return ExitCode::SUCCESS };
     eprintln!("{failure}");
     ExitCode::from(failure.exit as u8)

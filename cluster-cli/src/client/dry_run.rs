@@ -21,7 +21,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("cluster-cli", &["grant", "revoke", "cordon", "uncordon", "pause", "resume"]),
     ("access", &["require-login", "open"]),
     ("user", &["create", "passwd", "groups", "disable", "enable", "remove"]),
-    ("robot", &["create", "renew", "remove"]),
+    ("robot", &["create", "renew", "disable", "enable", "remove"]),
     ("issuer", &["approve", "revoke"]),
     ("group", &["add", "remove", "set"]),
     ("namespace", &["create", "remove"]),

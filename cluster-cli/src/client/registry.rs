@@ -33,10 +33,21 @@ pub(crate) fn registry_url(text: &str) -> Result<String, String> {
     Ok(url.ok_or("expected a URL such as https://registry.example.com")?.origin().ascii_serialization())
 }
 
-/// Parses `--endpoint`. A peer address may also start with `http://`, so such a URL needs a saved login.
+/// The `http://` URL of an address on this machine that was typed without a scheme, as for docker.
+pub(crate) fn plain_url(text: &str) -> Option<String> {
+    let text = text.trim().trim_start_matches("oci://");
+    registry_url(&format!("http://{text}")).ok().filter(|url| !is_url(text) && plaintext::is_loopback(host_of(url)))
+}
+
+/// Like [`registry_url`], but an address without a scheme also finds a login that was saved for plain HTTP.
+pub(crate) fn saved_url(text: &str) -> Result<String, String> {
+    plain_url(text).filter(|url| saved_login(url).is_some()).map_or_else(|| registry_url(text), Ok)
+}
+
+/// Parses `--endpoint`. Unless it starts with `https://`, it can be a peer address, and so needs a saved login.
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
-    match registry_url(text) {
-        Ok(url) if is_url(text) && (url.starts_with("https://") || saved_login(&url).is_some()) => Ok(url),
+    match saved_url(text) {
+        Ok(url) if (is_url(text) && url.starts_with("https://")) || saved_login(&url).is_some() => Ok(url),
         _ => host_port(text),
     }
 }
@@ -244,6 +255,16 @@ mod tests {
             assert_eq!(registry_url(text).unwrap(), "https://r.example.com");
         }
         assert!(registry_url("ftp://r.example.com").is_err() && registry_url("https://a:b@r.example.com").is_err());
+    }
+
+    #[test]
+    fn only_loopback_without_a_scheme_may_be_plain() {
+        for (text, url) in [("127.0.0.1:5001", "http://127.0.0.1:5001"), ("oci://localhost/app", "http://localhost")] {
+            assert_eq!(plain_url(text).as_deref(), Some(url));
+        }
+        for text in ["https://127.0.0.1:5001", "r.example.com:5001", "localhost.example.com", "192.0.2.4:5001"] {
+            assert_eq!(plain_url(text), None, "{text}");
+        }
     }
 
     #[test]
