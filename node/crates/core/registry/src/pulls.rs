@@ -29,6 +29,9 @@ const INTERVAL_MS_MIN: u64 = 200;
 const INTERVAL_MS_MAX: u64 = 2_000;
 /// Eviction waits slightly longer than this for reports.
 const EVICTION_INTERVAL_MS: u64 = 1_000;
+/// Finding the intervals reads every rule. With this pause after it, a long series of changes shares those reads.
+const PAUSE_PER_RULE: Duration = Duration::from_micros(50);
+const READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Bounds for the time between the reports of an edge site.
 const SITE_INTERVAL_MS_MIN: u64 = 1_000;
 const SITE_INTERVAL_MS_MAX: u64 = 3_600_000;
@@ -86,7 +89,8 @@ impl PullTracker {
         let mut last = clock::now();
         loop {
             let intervals = metadata.reads.local_view().and_then(|view| report_intervals_ms(&view));
-            let (retention_ms, eviction_ms) = intervals.unwrap_or_default();
+            let Intervals { retention_ms, eviction_ms, rules } = intervals.unwrap_or_default();
+            let next_read = clock::now() + (PAUSE_PER_RULE * rules).min(READ_PAUSE_MAX);
             let shortest_ms = retention_ms.into_iter().chain(eviction_ms).min();
             self.inner.is_enabled.store(shortest_ms.is_some(), Ordering::Relaxed);
             self.inner.site_interval_ms.store(retention_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -96,7 +100,10 @@ impl PullTracker {
                 () = tasks.cancelled() => return,
                 () = tokio::time::sleep_until(due) => {}
                 () = self.inner.flush.notified() => {}
-                changed = changes.changed() => match changed {
+                changed = async {
+                    tokio::time::sleep_until(next_read).await;
+                    changes.changed().await
+                } => match changed {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
@@ -133,13 +140,24 @@ impl PullTracker {
 }
 
 /// The shortest intervals that retention and expiry, and that eviction, need. `None` if they use no pull times.
-fn report_intervals_ms(view: &View) -> Result<(Option<u64>, Option<u64>), Error> {
-    let rules = view.eviction_rules()?;
-    let periods = view.all_retentions()?.into_iter().flat_map(|(_, rules)| [rules.pulled_ms, rules.untagged_ms]);
-    let unused = rules.iter().filter_map(|rule| rule.limits.unused_ms).map(|ms| ms / PULL_REPORTS_PER_WINDOW);
-    let eviction_ms = unused.chain(rules.first().map(|_| EVICTION_INTERVAL_MS)).min();
-    let ages = view.expiry_ages_ms()?.into_iter().map(|(_, age_ms)| age_ms);
-    Ok((periods.flatten().chain(ages).min().map(|ms| ms / PULL_REPORTS_PER_WINDOW), eviction_ms))
+#[derive(Default)]
+struct Intervals {
+    retention_ms: Option<u64>,
+    eviction_ms: Option<u64>,
+    /// The number of rules that were read.
+    rules: u32,
+}
+
+fn report_intervals_ms(view: &View) -> Result<Intervals, Error> {
+    let evictions = view.eviction_rules()?;
+    let retentions = view.all_retentions()?;
+    let ages = view.expiry_ages_ms()?;
+    let rules = u32::try_from(retentions.len() + ages.len() + view.team_policy_count()?).unwrap_or(u32::MAX);
+    let periods = retentions.into_iter().flat_map(|(_, rules)| [rules.pulled_ms, rules.untagged_ms]);
+    let shortest_ms = periods.flatten().chain(ages.into_iter().map(|(_, age_ms)| age_ms)).min();
+    let unused = evictions.iter().filter_map(|rule| rule.limits.unused_ms).map(|ms| ms / PULL_REPORTS_PER_WINDOW);
+    let eviction_ms = unused.chain(evictions.first().map(|_| EVICTION_INTERVAL_MS)).min();
+    Ok(Intervals { retention_ms: shortest_ms.map(|ms| ms / PULL_REPORTS_PER_WINDOW), eviction_ms, rules })
 }
 
 /// Also adds the images that are used only through a part to the statistics.

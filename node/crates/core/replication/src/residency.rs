@@ -21,6 +21,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// For each file and blob entry that a sweep reads. This bounds the cost of a large cache or zone.
 const PAUSE_PER_ITEM: Duration = Duration::from_micros(500);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
+/// Even a change of the zones waits this multiple of a sweep's duration, so that a series of them shares sweeps.
+const CHANGE_PAUSE_FACTOR: u32 = 20;
 
 /// What the last sweep left outside the strict zones.
 #[derive(Clone, Debug, Default)]
@@ -48,11 +50,13 @@ impl Sweeper {
         let sweeping = async {
             self.context.cluster.opened().await;
             loop {
+                let started = runtime::clock::now();
                 let zones = self.reads.zones().ok();
                 match self.sweep().await {
                     Ok(report) => *self.report.lock() = report,
                     Err(error) => tracing::debug!(%error, "sweep of temporary copies failed; will retry"),
                 }
+                tokio::time::sleep((started.elapsed() * CHANGE_PAUSE_FACTOR).min(PAUSE_MIN)).await;
                 let items = u32::try_from(self.report.lock().items_read).unwrap_or(u32::MAX);
                 let pause = (PAUSE_PER_ITEM * items).clamp(PAUSE_MIN, PAUSE_MAX);
                 let changed = async { while self.reads.zones().ok() == zones && changes.changed().await.is_ok() {} };

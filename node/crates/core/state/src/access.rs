@@ -16,7 +16,7 @@ use domain::network::address_bits;
 use domain::rate_limit::{self, RateLimit};
 use domain::role::{robot_owner, team_name};
 use domain::{Network, RepositoryName, Revision, Role};
-use rpds::{HashTrieMapSync, RedBlackTreeSetSync};
+use rpds::RedBlackTreeSetSync;
 
 use self::index::{Index, Indexes};
 pub use self::listing::{is_anonymous_grantee, is_public_grantee};
@@ -79,6 +79,11 @@ pub fn grantee_network(grantee: &str) -> Option<Network> {
 fn is_network_of(grantee: &str, address: IpAddr) -> bool {
     grantee_network(grantee)
         .is_some_and(|network| (network.parts().0..=network.last()).contains(&address_bits(address)))
+}
+
+/// The grants to networks among those on one prefix.
+fn network_grants(grants: &SortedMap<Grant>) -> impl Iterator<Item = (&String, &Grant)> {
+    grants.range(NETWORK_PREFIX.to_owned()..).take_while(|(grantee, _)| grantee.starts_with(NETWORK_PREFIX))
 }
 
 /// Whether a grant lets clients write without logging in.
@@ -210,9 +215,9 @@ pub struct AccessControl {
     /// The teams' CI identities whose issuer is not approved.
     unapproved: RedBlackTreeSetSync<String>,
     pub(crate) ended_sessions: SortedMap<EndedSessions>,
-    principals: HashTrieMapSync<String, Principal>,
+    principals: SortedMap<Principal>,
     /// By prefix, and then by grantee.
-    grants: HashTrieMapSync<String, SortedMap<Grant>>,
+    grants: SortedMap<SortedMap<Grant>>,
     /// The number of grants with `scan` or `bypass`.
     reserved_grants: usize,
     /// The user who made each grant.
@@ -387,6 +392,13 @@ impl AccessControl {
         self.accounts_in(&self.indexes.members_by_group, group)
     }
 
+    /// The groups with members, from the name `first` on, sorted.
+    pub fn groups_from<'a>(&'a self, first: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        let index = &self.indexes.members_by_group;
+        let group_from = move |key: String| index.starting_at(key).next().map(|(group, _)| group.as_str());
+        std::iter::successors(group_from(first.to_owned()), move |group| group_from(format!("{group}\0")))
+    }
+
     pub(crate) fn team_robots(&self) -> impl Iterator<Item = &Principal> {
         self.indexes.team_robots.starting_at(String::new()).filter_map(|(name, _)| self.account(name))
     }
@@ -419,19 +431,31 @@ impl AccessControl {
 
     /// Returns all principals, sorted by name.
     pub fn principals(&self) -> Vec<&Principal> {
-        let mut sorted: Vec<&Principal> = self.principals.values().collect();
-        sorted.sort_by(|one, other| one.name.cmp(&other.name));
-        sorted
+        self.principals.values().collect()
+    }
+
+    /// Like [`AccessControl::principals`], from the name `first` on. A page costs only its own items.
+    pub fn principals_from<'a>(&'a self, first: &str) -> impl Iterator<Item = &'a Principal> + use<'a> {
+        self.principals.range(first.to_owned()..).map(|(_, principal)| principal)
     }
 
     /// Returns all grants as (prefix, grantee, grant), sorted.
     pub fn grants(&self) -> Vec<(&str, &str, &Grant)> {
-        let rows = self.grants.iter().flat_map(|(prefix, rows)| {
-            rows.iter().map(move |(grantee, grant)| (prefix.as_str(), grantee.as_str(), grant))
-        });
-        let mut sorted: Vec<_> = rows.collect();
-        sorted.sort_by_key(|(prefix, grantee, _)| (*prefix, *grantee));
-        sorted
+        self.grants_from("", "").collect()
+    }
+
+    /// Like [`AccessControl::grants`], from the grant to `grantee` on `prefix` on.
+    pub fn grants_from<'a>(
+        &'a self,
+        prefix: &str,
+        grantee: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a str, &'a Grant)> + use<'a> {
+        let first_prefix = prefix.to_owned();
+        let first_grantee = grantee.to_owned();
+        self.grants.range(prefix.to_owned()..).flat_map(move |(prefix, grants)| {
+            let first = if *prefix == first_prefix { first_grantee.clone() } else { String::new() };
+            grants.range(first..).map(move |(grantee, grant)| (prefix.as_str(), grantee.as_str(), grant))
+        })
     }
 
     /// Robots never act as admins, whatever they were granted.
@@ -445,8 +469,7 @@ impl AccessControl {
 
     /// Returns the grantees with `admin` on exactly this prefix, sorted.
     pub fn admin_grantees(&self, prefix: &str) -> Vec<&str> {
-        let grants = self.grants.get(prefix).into_iter().flatten();
-        grants.filter(|(_, grant)| grant.actions.admin).map(|(grantee, _)| grantee.as_str()).collect()
+        self.admins_on(prefix).collect()
     }
 
     /// Returns the prefixes under which the client may pull. `""` covers all repositories.
@@ -483,7 +506,7 @@ impl AccessControl {
     /// True if a network grant lets any client at this address pull. [`AccessControl::permissions`] ignores those.
     pub fn network_may_pull(&self, address: IpAddr, repository: &RepositoryName) -> bool {
         let mut grants = Policy::prefixes(repository.as_str()).filter_map(|prefix| self.grants.get(prefix));
-        grants.any(|grants| grants.keys().any(|grantee| is_network_of(grantee, address)))
+        grants.any(|grants| network_grants(grants).any(|(grantee, _)| is_network_of(grantee, address)))
     }
 
     /// Returns the prefixes that network grants open to this address.

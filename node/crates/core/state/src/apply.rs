@@ -209,7 +209,7 @@ pub(crate) fn deployment_refusal(state: &impl ReadState, name: &RepositoryName) 
 }
 
 pub(crate) use decommission::decommission_blocker;
-pub(crate) use durability::{allows_stand_ins, resident_placement};
+pub(crate) use durability::allows_stand_ins;
 pub(crate) use takeover::is_takeover_pending;
 
 /// The reason a command did not complete.

@@ -403,6 +403,11 @@ impl Policy {
         let shorter = name.rmatch_indices('/').map(|(at, _)| &name[..at]);
         std::iter::once(name).chain(shorter).chain((!name.is_empty()).then_some(""))
     }
+
+    /// What the names under a prefix start with. Names such as `team-b` sort between `team` and `team/`.
+    pub fn start_of_nested(prefix: &str) -> String {
+        if prefix.is_empty() { String::new() } else { format!("{prefix}/") }
+    }
 }
 
 /// The fields of a [`Policy`] that a prefix sets itself. It follows its parent for the others.

@@ -45,7 +45,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use domain::{Algorithm, Digest, MemberId, Reference, RepositoryName, Revision, StoreId, Tag};
-use kv::database::{Entry, Snapshot, prefix_end};
+use kv::database::{Entry, Scan, Snapshot, prefix_end};
 
 pub use crate::apply::deployments::Reporters;
 pub use crate::table::blocks::BlockId;
@@ -60,7 +60,7 @@ pub use retention::{RetentionCandidates, RetentionScan, UntaggedManifest, scan_r
 pub use scan::ScanQueue;
 pub use trash::{TrashScanStep, TrashedImage};
 pub use uses::{Extent, Part};
-pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
+pub use zones::{ReplicasOutside, job_regions};
 
 pub use crate::apply::gates::query::{GateExemption, GatePurpose, GateQuery, GateResult, MissingFacts, Verdict};
 pub use crate::apply::namespace_removal::belongings::Belonging;
@@ -76,6 +76,7 @@ use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, KeyPart, Space};
 pub use crate::table::trash::TrashJob;
+pub use crate::table::zones::{Zone, Zones};
 use crate::{apply, table};
 
 /// The consistency guarantee of a view.
@@ -179,6 +180,25 @@ impl View {
             visit(parse_key(&key, prefix.len())?, decode(&key, &value)?)?;
         }
         Ok(())
+    }
+
+    /// The entries of a key space from the key `first` on.
+    fn scan_from(&self, space: Space, first: &[u8]) -> Result<Scan, Error> {
+        let end = prefix_end(&space::root(space));
+        let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        Ok(self.rows.scan(table::TABLE, (Bound::Included(first), upper))?)
+    }
+
+    /// Like [`View::scan_from`], but decodes each entry when it is reached.
+    fn rows_from<K: KeyPart, R: crate::codec::Row>(
+        &self,
+        space: Space,
+        first: &[u8],
+    ) -> Result<impl Iterator<Item = Result<(K, R), Error>> + use<K, R>, Error> {
+        Ok(self.scan_from(space, first)?.map(|entry| -> Result<(K, R), Error> {
+            let (key, value) = entry?;
+            Ok((parse_key(&key, 1)?, decode(&key, &value)?))
+        }))
     }
 
     /// Panics if the state violates an invariant. Set `store_reopened` if a lost store may have been reopened.

@@ -16,6 +16,9 @@ const DELETED_MAX: usize = 128;
 const BYTES_MAX: usize = 1024 * 1024;
 /// During a flush the overlay may grow to this multiple of its limits. Then the writer blocks.
 const FULL_FACTOR: usize = 4;
+/// One commit with more rows than this does not count for those limits until it is flushed. Writing it at once would
+/// make all other commits wait, and its rows are in memory anyway.
+const LARGE_COMMIT_ROWS: usize = FULL_FACTOR * ROWS_MAX;
 
 /// A key and its new value, or None for a deletion.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -25,6 +28,15 @@ pub type Change = (Vec<u8>, Option<Vec<u8>>);
 pub(super) struct Overlay {
     table: &'static str,
     rows: Arc<[Arc<Change>]>,
+    deleted: usize,
+    bytes: usize,
+    /// The size right after a large commit that is still among the rows.
+    exempt: Option<Size>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Size {
+    rows: usize,
     deleted: usize,
     bytes: usize,
 }
@@ -49,6 +61,7 @@ impl Overlay {
         assert!(changes.is_sorted_by(|a, b| a.0 < b.0), "changes are in key order");
         let (mut rows, mut rest) = (Vec::with_capacity(self.rows.len() + changes.len()), &self.rows[..]);
         let Overlay { mut deleted, mut bytes, .. } = *self;
+        let is_large = changes.len() > LARGE_COMMIT_ROWS;
         for change in changes {
             let (before, after) = rest.split_at(rest.partition_point(|row| row.0 < change.0));
             rows.extend_from_slice(before);
@@ -65,7 +78,8 @@ impl Overlay {
             rows.push(Arc::new(change));
         }
         rows.extend_from_slice(rest);
-        Overlay { table, rows: rows.into(), deleted, bytes }
+        let exempt = self.exempt.or(is_large.then_some(Size { rows: rows.len(), deleted, bytes }));
+        Overlay { table, rows: rows.into(), deleted, bytes, exempt }
     }
 
     /// Returns the overlay without the rows that a flush has written.
@@ -74,21 +88,24 @@ impl Overlay {
         let written: BTreeSet<_> = written.rows.iter().map(Arc::as_ptr).collect();
         let rows: Arc<[_]> = self.rows.iter().filter(|row| !written.contains(&Arc::as_ptr(row))).cloned().collect();
         let deleted = rows.iter().filter(|row| row.1.is_none()).count();
-        Overlay { table: self.table, deleted, bytes: rows.iter().map(|row| bytes_of(row)).sum(), rows }
+        let exempt = self.exempt.filter(|_| rows.len() > LARGE_COMMIT_ROWS);
+        Overlay { table: self.table, deleted, bytes: rows.iter().map(|row| bytes_of(row)).sum(), rows, exempt }
     }
 
-    fn exceeds(&self, times: usize) -> bool {
-        self.rows.len() > times * ROWS_MAX || self.deleted > times * DELETED_MAX || self.bytes > times * BYTES_MAX
+    fn exceeds(&self, exempt: Size, times: usize) -> bool {
+        self.rows.len() > exempt.rows + times * ROWS_MAX
+            || self.deleted > exempt.deleted + times * DELETED_MAX
+            || self.bytes > exempt.bytes + times * BYTES_MAX
     }
 
     /// Whether a flush is due.
     pub(super) fn is_due(&self) -> bool {
-        self.exceeds(1)
+        self.exceeds(Size::default(), 1)
     }
 
     /// Whether the writer must write the overlay before it commits more.
     pub(super) fn is_full(&self) -> bool {
-        self.exceeds(FULL_FACTOR)
+        self.exceeds(self.exempt.unwrap_or_default(), FULL_FACTOR)
     }
 
     /// The buffered change to a key, or None if the file has its current value.
@@ -217,6 +234,26 @@ mod tests {
         let snapshot = db.read().unwrap();
         assert_eq!([changed, deleted].map(|key| snapshot.get("rows", &key).unwrap()), [Some(vec![8]), None]);
         assert_eq!(snapshot.scan_all("rows").unwrap().count(), ROWS_MAX);
+    }
+
+    #[test]
+    fn one_large_commit_is_left_to_the_flush() {
+        let db = Database::in_memory(TABLES).unwrap();
+        let commit = |first: u8, count: usize| {
+            let row = |number: usize| ([&[first][..], &number.to_be_bytes()].concat(), Some(vec![7]));
+            db.writer().commit("rows", (0..count).map(row).collect(), CommitMode::Visible).unwrap();
+            db.shared.latest.overlay().rows().len()
+        };
+        let large = LARGE_COMMIT_ROWS + 1;
+        assert_eq!(commit(1, large), large);
+        assert_eq!(commit(2, 1), large + 1);
+        assert!(db.is_flush_due());
+        assert_eq!(commit(3, large), 0, "a second one is written at once");
+        assert_eq!(commit(4, large), large);
+        db.flush().commit(CommitMode::Visible).unwrap();
+        assert_eq!(commit(5, LARGE_COMMIT_ROWS), LARGE_COMMIT_ROWS);
+        assert_eq!(commit(6, 1), 0, "the flush has ended the exemption");
+        assert_eq!(db.read().unwrap().scan_all("rows").unwrap().count(), 4 * large + 1);
     }
 
     /// Each commit increments a counter and adds a row with that number, so a torn view is detectable.

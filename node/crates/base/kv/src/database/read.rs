@@ -118,8 +118,8 @@ impl Snapshot {
     }
 
     /// Returns a private copy with `changes`, which must be in key order. The database must have only this table.
-    pub fn with_changes(&self, table: &'static str, changes: Vec<Change>) -> Snapshot {
-        let view = self.view.with_overlay(self.view.overlay.with_changes(table, changes), Derived::default());
+    pub fn with_changes(&self, table: &'static str, changes: Vec<Change>, derived: Derived) -> Snapshot {
+        let view = self.view.with_overlay(self.view.overlay.with_changes(table, changes), derived);
         Snapshot { view: Arc::new(view), hooks: self.hooks.clone() }
     }
 

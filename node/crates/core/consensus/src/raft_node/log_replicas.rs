@@ -55,8 +55,9 @@ impl LogReplicas {
     /// See [`crate::Writes::required_log_replicas`].
     pub(crate) fn required(&self, repository: &RepositoryName) -> Result<Option<LogRequirement>, view::Error> {
         let topology = self.topology.get()?;
-        let rule = topology.log_requirement(repository);
-        let counts_witnesses = topology.durability(repository).allows_stand_ins();
+        let durability = self.topology.durability(repository)?;
+        let rule = topology.log_requirement(repository, durability);
+        let counts_witnesses = durability.allows_stand_ins();
         let required = LogRequirement { need: rule.need(), counts_witnesses };
         Ok((self.guaranteed(&topology, &rule, None) < required.need).then_some(required))
     }

@@ -1,13 +1,13 @@
-//! Caches the cluster's members, nodes and policies, because every write needs them.
+//! Caches the cluster's members, nodes and zones, because every write needs them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use domain::{Durability, MemberId, NodeId, RepositoryName};
 use itertools::Itertools as _;
 use parking_lot::Mutex;
 use state::View;
-use state::rows::{FailureDomains, Node, Policy, Requirement};
+use state::rows::{FailureDomains, Node, Requirement};
 use state::view::{self, Zones};
 
 use super::context::Context;
@@ -27,7 +27,6 @@ pub(crate) struct Topology {
     /// Those of them that lead while a broken link divides the others: the witnesses.
     pub(crate) fallback_leaders: BTreeSet<NodeId>,
     pub(super) keys: KeyDirectory,
-    policies: HashMap<String, Policy>,
     pub(crate) zones: Arc<Zones>,
 }
 
@@ -51,7 +50,6 @@ impl Topology {
             last_resort_leaders: nodes.iter().filter(avoids_leading).map(|node| node.id).collect(),
             fallback_leaders: nodes.iter().filter(is_fallback).map(|node| node.id).collect(),
             keys: KeyDirectory::from_view(view)?,
-            policies: view.policies()?.into_iter().collect(),
             zones: Arc::new(view.zones()?),
         })
     }
@@ -62,14 +60,8 @@ impl Topology {
     }
 
     /// The logs that must have a write to the repository.
-    pub(super) fn log_requirement(&self, repository: &RepositoryName) -> Requirement {
-        self.domains.for_log(self.durability(repository), &self.zones.of(repository.as_str()).placement)
-    }
-
-    /// The repository's effective durability.
-    pub(super) fn durability(&self, repository: &RepositoryName) -> Durability {
-        let policy = Policy::prefixes(repository.as_str()).find_map(|prefix| self.policies.get(prefix));
-        policy.map(|policy| policy.durability).unwrap_or_default()
+    pub(super) fn log_requirement(&self, repository: &RepositoryName, durability: Durability) -> Requirement {
+        self.domains.for_log(durability, &self.zones.of(repository.as_str()).placement)
     }
 }
 
@@ -82,6 +74,12 @@ pub(crate) struct TopologyCache {
 impl TopologyCache {
     pub(super) fn new(context: Arc<Context>) -> Self {
         TopologyCache { cached: Mutex::default(), context }
+    }
+
+    /// The repository's effective durability. It is not cached, because any change of the cluster would then have to
+    /// read all policies.
+    pub(super) fn durability(&self, repository: &RepositoryName) -> Result<Durability, view::Error> {
+        Ok(self.context.local_view()?.policy(repository)?.1.durability)
     }
 
     /// The topology according to the local state.
@@ -115,8 +113,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (handle, _tasks) = start_single_node(dir.path(), |_| {}).await;
         let durability = |name: &str| {
-            let topology = handle.raft_node().topology.get().expect("state is readable");
-            topology.durability(&RepositoryName::parse(name).expect("valid"))
+            let repository = RepositoryName::parse(name).expect("valid");
+            handle.raft_node().topology.durability(&repository).expect("state is readable")
         };
         for (prefix, setting, expected) in [
             ("team", All, [All, Local, Local]),

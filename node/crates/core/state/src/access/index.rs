@@ -48,6 +48,7 @@ pub(crate) struct Indexes {
     pub(crate) accounts_by_lowercase_name: Index,
     /// The key is the robot's name, and the value its namespace.
     pub(crate) team_robots: Index,
+    pub(super) admins_by_prefix: Index,
     pub(super) members_by_group: Index,
     pub(super) robots_by_owner: Index,
     pub(super) users_by_subject: Index,
@@ -99,6 +100,8 @@ impl AccessControl {
 
     pub(crate) fn set_grant(&mut self, prefix: &str, grantee: &str, grant: Option<Grant>) {
         self.indexes.prefixes_by_grantee.set(grantee.to_owned(), prefix, grant.is_some());
+        let is_admin = grant.as_ref().is_some_and(|grant| grant.actions.admin);
+        self.indexes.admins_by_prefix.set(prefix.to_owned(), grantee, is_admin);
         let mut grants = self.grants.get(prefix).cloned().unwrap_or_default();
         let count = |grant: Option<&Grant>| usize::from(grant.is_some_and(|it| !it.actions.reserved().is_empty()));
         self.reserved_grants = self.reserved_grants + count(grant.as_ref()) - count(grants.get(grantee));

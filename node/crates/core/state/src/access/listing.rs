@@ -3,7 +3,9 @@
 
 use domain::Network;
 
-use super::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers, grantee_network, union_of_grants};
+use super::{
+    ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers, grantee_network, network_grants, union_of_grants,
+};
 use crate::rows::{Actions, Grant, Policy, Principal};
 
 /// Addresses that are not routed on the internet (RFC 6890).
@@ -80,6 +82,11 @@ impl AccessControl {
         self.grants.get(prefix).into_iter().flatten().map(|(grantee, _)| grantee.as_str())
     }
 
+    /// The grantees with `admin` on exactly this prefix, sorted.
+    pub(super) fn admins_on<'a>(&'a self, prefix: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.indexes.admins_by_prefix.get(prefix)
+    }
+
     /// The grants on a prefix and on its parents, as (prefix, grantee, grant).
     pub fn grants_covering<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str, &'a Grant)> {
         Policy::prefixes(prefix).flat_map(move |above| {
@@ -91,9 +98,7 @@ impl AccessControl {
     /// True if a grant on the prefix or on a parent lets an anonymous grantee pull whom `is_wanted` accepts.
     fn has_anonymous_pull(&self, prefix: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
         Policy::prefixes(prefix).filter_map(|above| self.grants.get(above)).any(|grants| {
-            let from_networks = grants.range(NETWORK_PREFIX.to_owned()..);
-            let networks = from_networks.take_while(|(grantee, _)| grantee.starts_with(NETWORK_PREFIX));
-            let mut anonymous = grants.get_key_value(ALL_CLIENTS).into_iter().chain(networks);
+            let mut anonymous = grants.get_key_value(ALL_CLIENTS).into_iter().chain(network_grants(grants));
             anonymous.any(|(grantee, grant)| grant.actions.pull && is_wanted(grantee))
         })
     }
@@ -153,7 +158,9 @@ impl AccessControl {
     /// prefix, grantee and user.
     pub fn loses_last_admin(&self, prefix: &str, is_lost: impl Fn(&str, &str, &str) -> bool) -> bool {
         let mut has_admin = false;
-        for (above, grantee, _) in self.grants_covering(prefix).filter(|(_, _, grant)| grant.actions.admin) {
+        for (above, grantee) in
+            Policy::prefixes(prefix).flat_map(|above| self.admins_on(above).map(move |to| (above, to)))
+        {
             let accounts: Vec<&Principal> = if let Some(group) = grantee.strip_prefix(GROUP_PREFIX) {
                 self.members_of(group).collect()
             } else {

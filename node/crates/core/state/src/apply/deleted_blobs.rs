@@ -7,7 +7,6 @@
 
 use domain::{Digest, RepositoryName};
 
-use super::durability::resident_placement;
 use super::{ApplyContext, quota};
 use crate::level::OWNERSHIP_LEVEL;
 use crate::rows::{Placement, QuotaRow};
@@ -15,6 +14,7 @@ use crate::table::Error;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::team::{DeletedBlobRow, TeamTrash};
+use crate::table::zones::resident_placement;
 
 /// True if the deleted blobs exceed one of these quotas.
 pub(crate) fn exceed_any(state: &impl ReadState, quotas: &[(String, QuotaRow)]) -> Result<bool, Error> {

@@ -1,6 +1,7 @@
 //! Keeps the lists of deployed images, and decides what they protect: the listed tags and manifests, their platform
 //! images, and the signatures of all those (format level 20 and later). From format level 21, that includes the trash.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::manifest::{config_digest, is_empty_layer};
@@ -16,12 +17,12 @@ use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{DeploymentReport, ImageName, PutManifest};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
-use crate::rows::{Actions, Deployment, DeploymentEntry, Reporter};
+use crate::rows::{Actions, Deployment, DeploymentEntry, Manifest, Reporter};
 use crate::table::Error;
 use crate::table::deployments::{deployment_key, list_key};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
-use crate::table::space::{self, KeyBuilder, Space};
+use crate::table::space::{KeyBuilder, Space};
 use crate::table::trash::{self, Index, TrashedManifest};
 
 /// Reporters that a refusal names.
@@ -38,6 +39,8 @@ pub(crate) struct Deployments<'a, S> {
     now_ms: Option<u64>,
     /// Format level 21 is active.
     has_safe_defaults: bool,
+    /// The row of a trashed index contains its body, and each of its parts asks for it.
+    trashed: RefCell<BTreeMap<Digest, Option<Manifest>>>,
 }
 
 impl<'a, S: ReadState> Deployments<'a, S> {
@@ -45,7 +48,17 @@ impl<'a, S: ReadState> Deployments<'a, S> {
         let first = state.entries_with_prefix(&Self::prefix(repository), None, 1)?;
         let meta = if first.is_empty() { None } else { state.meta()? };
         let has_safe_defaults = meta.as_ref().is_some_and(|meta| meta.format_level >= SAFE_DEFAULTS_LEVEL);
-        Ok(Deployments { state, repository, now_ms: meta.map(|meta| meta.cluster_time_ms), has_safe_defaults })
+        let now_ms = meta.map(|meta| meta.cluster_time_ms);
+        Ok(Deployments { state, repository, now_ms, has_safe_defaults, trashed: RefCell::default() })
+    }
+
+    fn trashed_manifest(&self, digest: &Digest) -> Result<Option<Manifest>, Error> {
+        if let Some(known) = self.trashed.borrow().get(digest) {
+            return Ok(known.clone());
+        }
+        let row = self.state.row::<TrashedManifest>(&trash::manifest_key(self.repository, digest))?.map(|it| it.row);
+        self.trashed.borrow_mut().insert(*digest, row.clone());
+        Ok(row)
     }
 
     fn graph(&self) -> Graph<'a, S> {
@@ -98,9 +111,7 @@ impl<'a, S: ReadState> Deployments<'a, S> {
             let live = self.state.manifest(self.repository, &digest)?;
             let is_live = live.is_some();
             let row = match live {
-                None if self.has_safe_defaults => {
-                    self.state.row::<TrashedManifest>(&trash::manifest_key(self.repository, &digest))?.map(|it| it.row)
-                }
+                None if self.has_safe_defaults => self.trashed_manifest(&digest)?,
                 live => live,
             };
             let Some(row) = row else { continue };
@@ -327,10 +338,14 @@ impl ApplyContext<'_> {
     fn new_reporter(&self, id: &str) -> Result<Reporter, ApplyError> {
         let (account, name) = Reporter::split(id);
         require(is_site_name(name) && !id.contains('\0'), InvalidCommand::OperatorName)?;
-        let ids: Vec<String> = self.state.keys(&space::root(Space::Reporters), None, usize::MAX)?;
-        let own = ids.iter().filter(|other| !account.is_empty() && Reporter::split(other).0 == account).count();
+        let nearby: Vec<String> = match account {
+            "" => Vec::new(),
+            _ => self.state.keys(&named(Space::Reporters, &format!("{account}/")), None, usize::MAX)?,
+        };
+        // The name of a team's robot has a slash too.
+        let own = nearby.iter().filter(|name| !name.contains('/')).count();
         check_limit(LimitKind::Reporters, own + 1, Reporter::OF_ACCOUNT_MAX)?;
-        check_limit(LimitKind::Reporters, ids.len() + 1, Reporter::COUNT_MAX)?;
+        check_limit(LimitKind::Reporters, self.state.count_rows(Space::Reporters)? + 1, Reporter::COUNT_MAX)?;
         Ok(Reporter::default())
     }
 

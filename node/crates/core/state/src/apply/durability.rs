@@ -5,14 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Durability, MemberId};
 
 use super::{ApplyContext, ApplyError};
-use crate::access::covers;
 use crate::command::SetPolicy;
 use crate::level::{HANDOFF_LEVEL, PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::InvalidCommand;
 use crate::rows::{FailureDomains, Placement, Policy};
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
-use crate::table::remote::FlagRow;
+use crate::table::zones::resident_placement;
 use crate::table::{Error, space};
 
 /// A prefix that has its own placement and inherits its durability.
@@ -27,12 +26,6 @@ pub(crate) fn allows_stand_ins(state: &impl ReadState, name: &str, durability: D
     Ok(durability.allows_stand_ins()
         && state.is_level_active(HANDOFF_LEVEL)?
         && resident_placement(state, name)? == Placement::Everywhere)
-}
-
-/// The regions that the blobs of `name` can reach, even in transit.
-pub(crate) fn resident_placement(state: &impl ReadState, name: &str) -> Result<Placement, Error> {
-    let (_, FlagRow(is_strict)) = state.effective(name, space::residency)?;
-    Ok(if is_strict { state.effective_placement(name)?.1 } else { Placement::Everywhere })
 }
 
 /// Refuses a durability that needs more replicas than the staying regions can hold.
@@ -54,7 +47,7 @@ pub(super) fn check_policies_without(state: &impl ReadState, members: &[MemberId
 }
 
 /// Checks that, with the given changes, every prefix has enough regions in its placement to meet its durability.
-/// `regrouped` is the cluster after a region has left or has been merged.
+/// Both changes are for the same prefix. `regrouped` is the cluster after a region has left or has been merged.
 pub(super) fn check_policies_satisfiable(
     state: &impl ReadState,
     placement: Option<(&str, &Placement)>,
@@ -62,16 +55,24 @@ pub(super) fn check_policies_satisfiable(
     regrouped: Option<&FailureDomains>,
 ) -> Result<(), ApplyError> {
     let has_inheritance = state.is_level_active(SAFETY_LEVEL)?;
+    let changed = placement.map(|(prefix, _)| prefix).or(durability.map(|(prefix, _)| prefix));
+    // Only the prefixes that a change reaches are checked, and their values come from related prefixes.
+    let checked = match changed {
+        _ if regrouped.is_some() || !has_inheritance => "",
+        Some(prefix) => prefix,
+        None => return Ok(()),
+    };
     let current = state.failure_domains()?;
     let domains = regrouped.unwrap_or(&current);
-    let mut placements: BTreeMap<String, Placement> = state.placements()?.into_iter().collect();
+    let mut placements = BTreeMap::from_iter(state.related::<Placement>(checked, space::placement)?);
     let mut durabilities = BTreeMap::new();
     for (prefix, cache) in state.caches()? {
         if has_inheritance && cache.upstream.is_some() {
             durabilities.insert(prefix, Durability::Local);
         }
     }
-    for (prefix, policy) in state.policies()? {
+    for (prefix, _) in state.related::<Policy>(checked, space::policy)? {
+        let (_, policy) = state.effective_policy(&prefix)?;
         // A prefix with its own placement can always keep its value; see `keep_attainable_durability`.
         if state.own_settings(&prefix)?.durability || placements.contains_key(&prefix) {
             durabilities.insert(prefix, policy.durability);
@@ -109,8 +110,8 @@ impl ApplyContext<'_> {
         if self.meta.format_level < SAFETY_LEVEL {
             return Ok(placed);
         }
-        for (prefix, placement) in self.state.placements()? {
-            if prefix != parent && covers(parent, &prefix) && !self.state.own_settings(&prefix)?.durability {
+        for (prefix, placement) in self.state.nested::<Placement>(parent, space::placement)? {
+            if !self.state.own_settings(&prefix)?.durability {
                 let (source, policy) = self.state.effective_policy(&prefix)?;
                 // The placement of a removed policy stays until its blobs have moved.
                 if source == prefix {

@@ -71,7 +71,7 @@ impl ApplyContext<'_> {
     }
 
     fn check_room_in(&self, space: Space, kind: LimitKind, allowed: usize) -> Result<(), ApplyError> {
-        check_limit(kind, self.state.entries_with_prefix(&space::root(space), None, allowed)?.len() + 1, allowed)
+        check_limit(kind, self.state.count_rows(space)?.min(allowed) + 1, allowed)
     }
 
     fn set_signer(&mut self, name: &str, trust: &SignerTrust) -> Result<(), ApplyError> {
@@ -110,10 +110,10 @@ impl ApplyContext<'_> {
 
     /// Half of all gates are reserved for operators.
     fn check_team_gate_limit(&self, prefix: &str) -> Result<(), ApplyError> {
-        let ids: Vec<String> = self.state.keys(&space::root(Space::Gates), None, usize::MAX)?;
+        let ids = self.names_near(Space::Gates, prefix)?;
         let existing = ids.iter().filter(|id| Gate::is_team(id)).map(|id| Gate::prefix_of(id));
         self.check_namespace_limit(LimitKind::Gates, prefix, existing, NAMESPACE_GATES_MAX)?;
-        check_limit(LimitKind::Gates, ids.len() + 1, Gate::COUNT_MAX / 2)
+        check_limit(LimitKind::Gates, self.state.count_rows(Space::Gates)? + 1, Gate::COUNT_MAX / 2)
     }
 
     fn check_gate(&self, id: &str, gate: &Gate) -> Result<(), ApplyError> {

@@ -12,7 +12,7 @@ use crate::rows::{Grant, Policy, Principal};
 use crate::table::Error;
 use crate::table::access::GrantAuthor;
 use crate::table::identity::named;
-use crate::table::read::{ReadState, decode};
+use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
 
 /// The grants that users create in one namespace. Part of format level 14.
@@ -75,6 +75,12 @@ impl ApplyContext<'_> {
         let count = nearby.into_iter().filter(|other| accountable(&created, other) == own).count();
         // The count may include namespaces that the client cannot see.
         check_limit(kind, count.min(allowed) + 1, allowed)
+    }
+
+    /// The names in a key space that begin with the first component of `namespace`.
+    pub(super) fn names_near(&self, space: Space, namespace: &str) -> Result<Vec<String>, Error> {
+        let entries = self.state.entries_with_prefix(&named(space, first_component(namespace)), None, usize::MAX)?;
+        entries.iter().map(|(key, _)| parse_key(key, 1)).collect()
     }
 
     /// The prefixes under `outermost` on which an operator has granted `admin`.

@@ -20,8 +20,7 @@ impl ApplyContext<'_> {
             if is_account(subject) && !self.state.contains_key(&space::principal(subject))? {
                 return Err(InvalidCommand::UnknownPrincipal.into());
             }
-            let others = self.state.entries_with_prefix(&space::root(Space::RateLimits), None, usize::MAX)?.len();
-            check_limit(LimitKind::RateLimits, others + 1, RATE_LIMITS_MAX)?;
+            check_limit(LimitKind::RateLimits, self.state.count_rows(Space::RateLimits)? + 1, RATE_LIMITS_MAX)?;
         }
         Ok(self.state.set(key, limit)?)
     }

@@ -11,7 +11,7 @@ use super::{ApplyContext, ApplyError, check_limit};
 use crate::outcome::LimitKind;
 use crate::rows::{EventData, Policy, RetentionRow, TeamPolicy, TeamPolicyRow};
 use crate::table::read::ReadState;
-use crate::table::space::{self, Space};
+use crate::table::space::Space;
 use crate::table::team::policy_key;
 
 /// The policies of one team, and of all teams. Both are part of the format level.
@@ -76,9 +76,9 @@ impl ApplyContext<'_> {
     }
 
     fn check_team_policy_count(&self, prefix: &str) -> Result<(), ApplyError> {
-        let existing: Vec<String> = self.state.keys(&space::root(Space::TeamPolicies), None, usize::MAX)?;
+        let existing = self.names_near(Space::TeamPolicies, prefix)?;
         let namespaces = existing.iter().map(String::as_str);
         self.check_namespace_limit(LimitKind::NamespacePolicies, prefix, namespaces, NAMESPACE_POLICIES_MAX)?;
-        check_limit(LimitKind::TeamPolicies, existing.len() + 1, TEAM_POLICIES_MAX)
+        check_limit(LimitKind::TeamPolicies, self.state.count_rows(Space::TeamPolicies)? + 1, TEAM_POLICIES_MAX)
     }
 }

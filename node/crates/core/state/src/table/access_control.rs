@@ -1,5 +1,4 @@
-//! Derives [`AccessControl`] from the rows. It is loaded once for each open database. After that, each batch updates it
-//! from the rows that it changes, and commits both together.
+//! Derives [`AccessControl`] from the rows.
 
 use std::sync::Arc;
 
@@ -7,6 +6,7 @@ use kv::database::Snapshot;
 
 use super::Error;
 use super::access::{GrantAuthor, PrincipalRow};
+use super::derived::{self, DerivedIndex, Slot};
 use super::identity::{RoleRow, named};
 use super::read::{ReadState, parse_key};
 use super::space::{self, Space};
@@ -38,17 +38,28 @@ pub(crate) trait ReadAccess: ReadState {
 
 impl ReadAccess for Snapshot {
     fn access(&self) -> Result<Arc<AccessControl>, Error> {
-        if let Some(access) = self.derived().get().and_then(|derived| derived.clone().downcast().ok()) {
-            return Ok(access);
-        }
-        let access = Arc::new(load(self)?);
-        self.derived().get_or_init(|| access.clone());
-        Ok(access)
+        derived::read(self)
+    }
+}
+
+impl DerivedIndex for AccessControl {
+    const SLOT: Slot = Slot::Access;
+
+    fn depends_on(key: &[u8]) -> bool {
+        source_space(key).is_some()
+    }
+
+    fn load(rows: &Snapshot) -> Result<Self, Error> {
+        load(rows)
+    }
+
+    fn update(&mut self, state: &impl ReadState, key: &[u8]) -> Result<(), Error> {
+        update(self, state, key)
     }
 }
 
 /// The space of a key, if the snapshot depends on its row.
-pub(super) fn source_space(key: &[u8]) -> Option<Space> {
+fn source_space(key: &[u8]) -> Option<Space> {
     ITEM_SPACES.into_iter().chain(DETAIL_SPACES).find(|space| key.first() == Some(&(*space as u8)))
 }
 
@@ -64,7 +75,7 @@ pub(crate) fn load(rows: &Snapshot) -> Result<AccessControl, Error> {
 }
 
 /// Reads the item that a key belongs to. The order of updates does not matter.
-pub(super) fn update(access: &mut AccessControl, state: &impl ReadState, key: &[u8]) -> Result<(), Error> {
+fn update(access: &mut AccessControl, state: &impl ReadState, key: &[u8]) -> Result<(), Error> {
     let Some(space) = source_space(key) else { return Ok(()) };
     let name: String = parse_key(key, 1)?;
     let parts = name.split_once('\0').ok_or(Error::Corrupt { space: space as u8, detail: "grantee is missing" });

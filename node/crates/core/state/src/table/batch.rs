@@ -4,19 +4,23 @@
 //! counter, is therefore written and hashed once. The batch holds the database's only writer, so the snapshot cannot go
 //! stale. The caller bounds memory use by limiting a batch to 64 entries or 8 MiB.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use domain::{MemberId, Revision, StoreId};
 use kv::database::{CommitMode, Database, Derived, Entry, Snapshot, Writer};
 
-use super::access_control::{self, ReadAccess};
+use super::access_control::ReadAccess;
 use super::cluster::HashRow;
+use super::derived::{BatchIndex, Slots};
+use super::gaps::Gaps;
 use super::hash::{self, HashSum};
 use super::read::{Direction, ReadState, parse_key};
+use super::row_counts::RowCounts;
 use super::space::{self, Space};
+use super::zones::Zones;
 use super::{Error, TABLE};
 use crate::access::AccessControl;
 use crate::codec::Row;
@@ -31,6 +35,9 @@ const CACHED_SPACE_ROWS_MAX: usize = 32;
 /// Capacity of the row cache, and the size of the largest value that it stores.
 const CACHED_ROWS_MAX: usize = 1024;
 const CACHED_VALUE_BYTES_MAX: usize = 512;
+
+/// A scan that passes this many deleted rows records the empty range at its start.
+const GAP_ROWS_MIN: usize = 4;
 
 /// The key spaces that hold cluster membership and configuration.
 pub(super) const CLUSTER_SPACES: &[Space] = &[
@@ -130,10 +137,10 @@ pub struct Batch {
     space_cache: RefCell<BTreeMap<u8, Vec<Entry>>>,
     /// Caches small snapshot rows. Most are read again by the next entry or when they are overwritten.
     row_cache: RefCell<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
-    /// `None` until this batch first needs it.
-    access: RefCell<Option<Arc<AccessControl>>>,
-    /// The changed rows that `access` does not reflect yet.
-    pending_access_keys: RefCell<BTreeSet<Vec<u8>>>,
+    gaps: RefCell<Gaps>,
+    access: BatchIndex<AccessControl>,
+    zones: BatchIndex<Zones>,
+    row_counts: BatchIndex<RowCounts>,
     dirty: Vec<Vec<u8>>,
     sum: HashSum,
     recorded: Vec<(Revision, [u8; 32])>,
@@ -162,8 +169,10 @@ impl Batch {
             buffered: BTreeMap::new(),
             space_cache: RefCell::default(),
             row_cache: RefCell::default(),
-            access: RefCell::default(),
-            pending_access_keys: RefCell::default(),
+            gaps: RefCell::default(),
+            access: BatchIndex::new(),
+            zones: BatchIndex::new(),
+            row_counts: BatchIndex::new(),
             dirty: Vec::new(),
             sum: HashSum::from_bytes(row.hash),
             recorded: row.recorded,
@@ -203,21 +212,31 @@ impl Batch {
         Ok(self.summary)
     }
 
-    /// The access control snapshot that goes with this batch's rows. It stays unloaded until something needs it.
+    /// The indexes that go with this batch's rows.
     fn next_derived(&self) -> Result<Derived, Error> {
-        if self.access.borrow().is_none() && self.pending_access_keys.borrow().is_empty() {
-            return Ok(self.base.derived().clone());
-        }
-        if self.base.derived().get().is_none() {
-            return Ok(Derived::default());
-        }
-        Ok(Arc::new(OnceLock::from(self.access()? as Arc<dyn std::any::Any + Send + Sync>)))
+        let access = self.access.next_slot(&self.base, self)?;
+        let zones = self.zones.next_slot(&self.base, self)?;
+        let row_counts = self.row_counts.next_slot(&self.base, self)?;
+        Ok(Slots([access, zones, row_counts]).into_derived())
     }
 
     /// Ends a dry run, and returns the rows as they would be. Their stored hash is not updated.
     pub(crate) fn into_snapshot(self) -> Snapshot {
+        if self.buffered.is_empty() {
+            return self.base;
+        }
+        // After a failed read, the next reader loads the indexes and gets the error.
+        let derived = self.next_derived().unwrap_or_default();
         let changes = self.buffered.into_iter().map(|(key, entry)| (key, entry.value));
-        self.base.with_changes(TABLE, changes.collect())
+        self.base.with_changes(TABLE, changes.collect(), derived)
+    }
+
+    /// The number of rows in a key space. It reads them only if [`RowCounts`] does not count the space.
+    pub(crate) fn count_rows(&self, space: Space) -> Result<usize, Error> {
+        match self.row_counts.get(&self.base, self)?.of(space) {
+            Some(count) => Ok(count),
+            None => Ok(self.entries_with_prefix(&space::root(space), None, usize::MAX)?.len()),
+        }
     }
 
     /// Returns the number of row changes so far, including repeated changes to one row.
@@ -259,6 +278,9 @@ impl Batch {
 
     fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
         let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
+        if value.is_some() {
+            self.gaps.get_mut().fill(&key);
+        }
         if let Some(entry) = self.buffered.get_mut(&key) {
             if entry.value == value {
                 return Ok(());
@@ -285,9 +307,9 @@ impl Batch {
     fn track_change(&mut self, key: &[u8]) -> Result<(), Error> {
         let Some(&space) = key.first() else { return Ok(()) };
         self.space_cache.get_mut().remove(&space);
-        if access_control::source_space(key).is_some() {
-            self.pending_access_keys.get_mut().insert(key.to_vec());
-        }
+        self.access.record_change(key);
+        self.zones.record_change(key);
+        self.row_counts.record_change(key);
         self.summary.remotes |= REMOTE_SPACES.iter().any(|&remote| remote as u8 == space);
         if space == Space::Wanted as u8 {
             self.summary.wanted.insert(parse_key(key, 1)?);
@@ -301,6 +323,47 @@ impl Batch {
             self.summary.cluster = true;
         }
         Ok(())
+    }
+
+    /// Also returns the number of deleted rows that it has passed.
+    fn scan(
+        &self,
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
+        direction: Direction,
+        limit: usize,
+    ) -> Result<(Vec<Entry>, usize), Error> {
+        let deleted = Cell::new(0);
+        let stored = self.base.scan(TABLE, (lower, upper))?;
+        let buffered = self.buffered.range::<[u8], _>((lower, upper)).map(|(key, entry)| (key, entry.value.as_ref()));
+        let buffered = buffered.inspect(|(_, value)| deleted.set(deleted.get() + usize::from(value.is_none())));
+        let rows = match direction {
+            Direction::Ascending => merge(stored, buffered, limit, |a, b| a < b)?,
+            Direction::Descending => merge(stored.rev(), buffered.rev(), limit, |a, b| a > b)?,
+        };
+        Ok((rows, deleted.get()))
+    }
+
+    /// An ascending scan that begins after the rows that this batch has deleted at `start`.
+    fn scan_past_gaps(&self, start: &[u8], upper: Bound<&[u8]>, limit: usize) -> Result<Vec<Entry>, Error> {
+        let gap_end = self.gaps.borrow().around(start).map(|(_, end)| end.to_vec());
+        let first = gap_end.as_deref().unwrap_or(start);
+        let is_exhausted = match upper {
+            Bound::Included(last) => first > last,
+            Bound::Excluded(end) => first >= end,
+            Bound::Unbounded => false,
+        };
+        if is_exhausted || limit == 0 {
+            return Ok(Vec::new());
+        }
+        let (rows, deleted) = self.scan(Bound::Included(first), upper, Direction::Ascending, limit)?;
+        match (rows.first(), upper) {
+            _ if deleted < GAP_ROWS_MIN => {}
+            (Some((key, _)), _) => self.gaps.borrow_mut().insert(start, key),
+            (None, Bound::Excluded(end)) => self.gaps.borrow_mut().insert(start, end),
+            (None, _) => {}
+        }
+        Ok(rows)
     }
 
     /// Folds the dirty rows into the state hash.
@@ -342,12 +405,7 @@ impl Batch {
 
 impl ReadAccess for Batch {
     fn access(&self) -> Result<Arc<AccessControl>, Error> {
-        let mut access = self.access.take().map_or_else(|| self.base.access(), Ok)?;
-        for key in self.pending_access_keys.take() {
-            access_control::update(Arc::make_mut(&mut access), self, &key)?;
-        }
-        self.access.replace(Some(access.clone()));
-        Ok(access)
+        self.access.get(&self.base, self)
     }
 }
 
@@ -358,8 +416,11 @@ impl ReadState for Batch {
             return Ok(value.clone());
         }
         let value = self.base.value(key)?;
-        if row_cache.len() < CACHED_ROWS_MAX && value.as_ref().is_none_or(|value| value.len() <= CACHED_VALUE_BYTES_MAX)
-        {
+        // An entry that moves a large image reads the rows of each part several times, and then never again.
+        if row_cache.len() >= CACHED_ROWS_MAX {
+            row_cache.clear();
+        }
+        if value.as_ref().is_none_or(|value| value.len() <= CACHED_VALUE_BYTES_MAX) {
             row_cache.insert(key.to_vec(), value.clone());
         }
         Ok(value)
@@ -372,11 +433,7 @@ impl ReadState for Batch {
         direction: Direction,
         limit: usize,
     ) -> Result<Vec<Entry>, Error> {
-        let is_degenerate_range = matches!(
-            (lower, upper),
-            (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b) | Bound::Excluded(b)) if a >= b
-        );
-        if is_degenerate_range {
+        if is_degenerate(lower, upper) {
             return self.base.entries(lower, upper, direction, limit);
         }
         let full_space = match (lower, upper, direction) {
@@ -388,17 +445,22 @@ impl ReadState for Batch {
         if let Some(rows) = full_space.and_then(|space| self.space_cache.borrow().get(&space).cloned()) {
             return Ok(rows.into_iter().take(limit).collect());
         }
-        let scan = self.base.scan(TABLE, (lower, upper))?;
-        let buffered = self.buffered.range::<[u8], _>((lower, upper)).map(|(key, entry)| (key, entry.value.as_ref()));
-        let rows = match direction {
-            Direction::Ascending => merge(scan, buffered, limit, |a, b| a < b)?,
-            Direction::Descending => merge(scan.rev(), buffered.rev(), limit, |a, b| a > b)?,
+        let rows = match (direction, lower) {
+            (Direction::Ascending, Bound::Included(start)) => self.scan_past_gaps(start, upper, limit)?,
+            _ => self.scan(lower, upper, direction, limit)?.0,
         };
         if let Some(space) = full_space.filter(|_| rows.len() < limit.min(CACHED_SPACE_ROWS_MAX)) {
             self.space_cache.borrow_mut().insert(space, rows.clone());
         }
         Ok(rows)
     }
+}
+
+fn is_degenerate(lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> bool {
+    matches!(
+        (lower, upper),
+        (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b) | Bound::Excluded(b)) if a >= b
+    )
 }
 
 /// Merges committed rows with buffered changes, which take precedence. `before` compares keys in scan order.
@@ -432,4 +494,42 @@ fn merge<'a>(
         }
     }
     Ok(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::{btree_set, vec};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::table::cluster::Marker;
+
+    fn key(number: u8) -> Vec<u8> {
+        vec![Space::Children as u8, number]
+    }
+
+    proptest! {
+        #[test]
+        fn scans_match_a_model_while_rows_are_deleted_and_written(
+            stored in btree_set(0..24_u8, 0..24),
+            steps in vec((0..24_u8, prop::bool::weighted(0.15), 0..24_u8, 0..26_u8, 0..3_usize), 0..120),
+        ) {
+            let database = Database::in_memory(&[TABLE]).unwrap();
+            let mut model = stored;
+            let mut batch = Batch::begin(&database).unwrap();
+            model.iter().for_each(|number| batch.put(key(*number), &Marker).unwrap());
+            batch.commit(CommitMode::Visible).unwrap();
+            let mut batch = Batch::begin(&database).unwrap();
+            for (changed, is_present, start, end, limit) in steps {
+                batch.set(key(changed), is_present.then_some(&Marker)).unwrap();
+                model.remove(&changed);
+                model.extend(is_present.then_some(changed));
+                let (lower, upper) = (key(start), key(end));
+                let rows = batch.entries(Bound::Included(&lower), Bound::Excluded(&upper), Direction::Ascending, limit);
+                let expected = model.iter().filter(|number| (start..end).contains(*number)).take(limit);
+                let found = Vec::from_iter(rows.unwrap().into_iter().map(|(key, _)| key[1]));
+                prop_assert_eq!(found, Vec::from_iter(expected.copied()));
+            }
+        }
+    }
 }

@@ -101,6 +101,23 @@ pub(crate) trait ReadState {
         Ok(None)
     }
 
+    /// The rows of the prefixes that are nested in `prefix`, sorted.
+    fn nested<R: Row>(&self, prefix: &str, key: fn(&str) -> Vec<u8>) -> Result<Vec<(String, R)>, Error> {
+        let start = key(&Policy::start_of_nested(prefix));
+        decode_entries(&self.entries_with_prefix(&start, Some(start.as_slice()), usize::MAX)?, 1)
+    }
+
+    /// The rows of `prefix`, of its parents and of the prefixes that are nested in it, sorted.
+    fn related<R: Row>(&self, prefix: &str, key: fn(&str) -> Vec<u8>) -> Result<Vec<(String, R)>, Error> {
+        let mut rows: Vec<(String, R)> = Vec::new();
+        for above in Policy::prefixes(prefix) {
+            rows.extend(self.row::<R>(&key(above))?.map(|row| (above.to_owned(), row)));
+        }
+        rows.reverse();
+        rows.extend(self.nested::<R>(prefix, key)?);
+        Ok(rows)
+    }
+
     /// Like `nearest`, but falls back to the empty prefix and the default row.
     fn effective<R: Row + Default>(&self, name: &str, key: fn(&str) -> Vec<u8>) -> Result<(String, R), Error> {
         Ok(self.nearest(name, key)?.unwrap_or_default())
@@ -415,7 +432,7 @@ pub(crate) trait ReadState {
             return Ok(Some(exact));
         }
         // Skip names such as `team-b`, which sort between `team` and `team/`.
-        let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+        let below = Policy::start_of_nested(prefix);
         let after = last.filter(|last| *last > below.as_str()).unwrap_or(&below);
         // Names in keys end with 0x00, so this skips `after` but not the names that extend it.
         let after = KeyBuilder::new(space).raw(after.as_bytes()).raw(&[0]).build();

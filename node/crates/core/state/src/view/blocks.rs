@@ -23,6 +23,21 @@ impl View {
         Ok(self.rows.all(Space::Blocks)?)
     }
 
+    /// Like [`View::blocks`], from the digest `first` on. They are read lazily.
+    pub fn blocks_from(
+        &self,
+        first: Option<&Digest>,
+    ) -> Result<impl Iterator<Item = Result<(BlockId, Block), Error>> + use<>, Error> {
+        let first = first.map_or_else(|| space::root(Space::Blocks), |digest| blocks::block_key(digest, ""));
+        self.rows_from::<BlockId, Block>(Space::Blocks, &first)
+    }
+
+    /// The block that was created for exactly this digest. The cluster's own precedes an import's.
+    pub fn first_block(&self, digest: &Digest) -> Result<Option<(BlockId, Block)>, Error> {
+        let first = self.blocks_from(Some(digest))?.next().transpose()?;
+        Ok(first.filter(|((blocked, _), _)| blocked == digest))
+    }
+
     pub fn has_blocks(&self) -> Result<bool, Error> {
         Ok(self.rows.has_rows(Space::Blocks)?)
     }

@@ -28,6 +28,14 @@ impl View {
         Ok(self.rows.all(Space::Reporters)?)
     }
 
+    /// Like [`View::reporters`], from the id `first` on. They are read lazily.
+    pub fn reporters_from(
+        &self,
+        first: &str,
+    ) -> Result<impl Iterator<Item = Result<(String, Reporter), Error>> + use<>, Error> {
+        self.rows_from::<String, Reporter>(Space::Reporters, &named(Space::Reporters, first))
+    }
+
     pub fn reporter(&self, id: &str) -> Result<Option<Reporter>, Error> {
         Ok(self.rows.row(&named(Space::Reporters, id))?)
     }

@@ -17,7 +17,9 @@ use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{BlobEntry, DeletionRules, EvictionLimits, Manifest, RegionPulls};
 use crate::table::blocks::is_evidence;
+use crate::table::cache::CacheRow;
 use crate::table::content::ChildKind;
+use crate::table::identity::named;
 use crate::table::pulls::image_key;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
@@ -118,9 +120,15 @@ impl View {
 
     /// Returns a rule for each upstream, even one without limits, and for each retention policy with a size limit.
     pub fn eviction_rules(&self) -> Result<Vec<EvictionRule>, Error> {
-        let caches = self.rows.caches()?.into_iter().filter(|(_, cache)| cache.upstream.is_some());
+        self.related_eviction_rules("")
+    }
+
+    /// The eviction rules that cover a repository under `prefix`.
+    pub(super) fn related_eviction_rules(&self, prefix: &str) -> Result<Vec<EvictionRule>, Error> {
+        let caches = self.rows.related::<CacheRow>(prefix, |prefix| named(Space::Caches, prefix))?;
+        let caches = caches.into_iter().filter(|(_, cache)| cache.upstream.is_some());
         let caches = caches.map(|(prefix, cache)| EvictionRule { prefix, limits: cache.limits });
-        let policies = self.all_retentions()?.into_iter();
+        let policies = self.related_retentions(prefix)?.into_iter();
         let limits = policies.filter_map(|(prefix, rules)| Some(EvictionRule::of_size(prefix, rules.size_bytes?)));
         Ok(caches.chain(limits).collect())
     }

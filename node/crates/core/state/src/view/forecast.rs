@@ -70,6 +70,13 @@ pub struct DeletionForecast {
     pub is_complete: bool,
 }
 
+/// The state as it would be after some commands.
+pub struct Trial {
+    pub after: View,
+    /// False if a job on a whole repository stopped at a limit.
+    pub is_complete: bool,
+}
+
 impl View {
     /// Returns the state as it would be after the commands, or the first refusal. Changes nothing.
     pub fn after(&self, commands: &[Command]) -> Result<Result<View, Refusal>, Error> {
@@ -78,18 +85,27 @@ impl View {
 
     /// Like [`View::after`], for commands that push images. Eviction orders those by the Unix time `wall_ms`.
     pub fn after_at(&self, wall_ms: u64, commands: &[Command]) -> Result<Result<View, Refusal>, Error> {
+        Ok(self.try_commands(wall_ms, commands, &|| true)?.map(|trial| trial.after))
+    }
+
+    /// Like [`View::after_at`]. A job on a whole repository stops early when `should_continue` returns false.
+    pub fn try_commands(
+        &self,
+        wall_ms: u64,
+        commands: &[Command],
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<Result<Trial, Refusal>, Error> {
         let mut scratch = Scratch { wall_ms, ..Scratch::new(self)? };
+        let mut is_complete = true;
         for command in commands {
             if let Outcome::Refused(refusal) = scratch.run(command.clone())? {
                 return Ok(Err(refusal));
             }
             if let Command::Trash(TrashChange::Repository { repository, .. }) = command {
-                while scratch.batch.contains_key(&job_key(repository))? && scratch.batch.changes() < CHANGES_MAX {
-                    scratch.run(Command::Trash(TrashChange::Advance(repository.clone())))?;
-                }
+                is_complete &= scratch.finish_job(repository, should_continue)?;
             }
         }
-        Ok(Ok(scratch.into_view(self)))
+        Ok(Ok(Trial { after: scratch.into_view(self), is_complete }))
     }
 
     /// Lists up to `limit` tags and manifests that retention and eviction would delete under a prefix, and in other
@@ -102,9 +118,13 @@ impl View {
         limit: usize,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<DeletionForecast, Error> {
-        let rules = related_rules(self, prefix)?;
+        let rules = self.related_eviction_rules(prefix)?;
         let widest = rules.iter().map(|rule| rule.prefix.as_str()).chain([prefix]).min_by_key(|prefix| prefix.len());
-        let repositories = expiring_repositories(self, prefix, self.repositories_at(widest.unwrap_or(prefix))?)?;
+        let names = self.repositories_at(widest.unwrap_or(prefix))?;
+        if names.is_empty() {
+            return Ok(DeletionForecast { items: Vec::new(), is_complete: true });
+        }
+        let repositories = expiring_repositories(self, prefix, names)?;
         let mut forecaster =
             Forecaster { rows_max: ROWS_MAX, should_continue, ..Forecaster::over(self, repositories, rules, limit) };
         forecaster.run_rules()?;
@@ -151,7 +171,7 @@ pub struct NextRun<'a> {
 
 impl<'a> NextRun<'a> {
     pub fn new(view: &'a View, prefix: &str) -> Result<Self, Error> {
-        let mut rules = related_rules(view, prefix)?;
+        let mut rules = view.related_eviction_rules(prefix)?;
         rules.retain(|rule| rule.limits != EvictionLimits::default());
         let mut names = BTreeSet::new();
         for rule in &rules {
@@ -215,16 +235,20 @@ impl Scratch {
         Ok(apply(&mut self.batch, self.revision.0, &proposal)?.outcome)
     }
 
+    /// Returns false if it stops before the job has ended.
+    fn finish_job(&mut self, repository: &RepositoryName, should_continue: &dyn Fn() -> bool) -> Result<bool, Error> {
+        while self.batch.contains_key(&job_key(repository))? {
+            if self.batch.changes() >= CHANGES_MAX || !should_continue() {
+                return Ok(false);
+            }
+            self.run(Command::Trash(TrashChange::Advance(repository.clone())))?;
+        }
+        Ok(true)
+    }
+
     fn into_view(self, base: &View) -> View {
         View::new(self.batch.into_snapshot(), self.revision, base.freshness)
     }
-}
-
-/// The eviction rules that cover a repository under `prefix`.
-fn related_rules(view: &View, prefix: &str) -> Result<Vec<EvictionRule>, Error> {
-    let mut rules = view.eviction_rules()?;
-    rules.retain(|rule| covers(prefix, &rule.prefix) || covers(&rule.prefix, prefix));
-    Ok(rules)
 }
 
 /// Selects the repositories that have retention or expiry rules, and are under `prefix` or have a size limit.

@@ -6,17 +6,20 @@ use domain::{RegionId, RepositoryName, Tag};
 
 use super::{Error, View};
 use crate::apply::immutability::Immutability;
-use crate::apply::resident_placement;
 use crate::rows::{
     DeletionRules, ExpiryRule, OwnSettings, Placement, Policy, PolicyLayer, QuotaRow, RetentionRow, TeamPolicyRow,
 };
+use crate::table::derived;
 use crate::table::expiry::{ExpiryRow, expiry_key};
+use crate::table::identity::named;
 use crate::table::policy::ReadPolicies as _;
-use crate::table::read::ReadState;
+use crate::table::read::{ReadState, parse_key};
 use crate::table::remote::{FlagRow, schema1_key};
+use crate::table::row_counts::RowCounts;
 use crate::table::scan::setting_key;
 use crate::table::space::{self, Space};
 use crate::table::team::policy_key;
+use crate::table::zones::resident_placement;
 
 /// The rows of exactly one prefix.
 #[derive(Debug)]
@@ -89,6 +92,32 @@ impl View {
         Ok(rests.iter().map(|rest| format!("{start}{rest}")).collect())
     }
 
+    pub fn team_policy_count(&self) -> Result<usize, Error> {
+        Ok(derived::read::<RowCounts>(&self.rows)?.of(Space::TeamPolicies).unwrap_or(0))
+    }
+
+    /// The team policies at, above and under a prefix, sorted.
+    pub fn related_team_policies(&self, prefix: &str) -> Result<Vec<PolicyLayer>, Error> {
+        let rows = self.rows.related::<TeamPolicyRow>(prefix, policy_key)?;
+        Ok(rows.into_iter().map(|(prefix, row)| PolicyLayer::of_team(&prefix, row)).collect())
+    }
+
+    /// The prefixes from `first` on that have a policy of teams, or of the operators. They are sorted, and read lazily.
+    pub fn policy_prefixes_from(
+        &self,
+        is_team: bool,
+        first: &str,
+    ) -> Result<impl Iterator<Item = Result<String, Error>> + use<>, Error> {
+        let space = if is_team { Space::TeamPolicies } else { Space::Policies };
+        let entries = self.scan_from(space, &named(space, first))?;
+        Ok(entries.map(|entry| -> Result<String, Error> { Ok(parse_key(&entry?.0, 1)?) }))
+    }
+
+    /// The longest prefix of `name` that has a policy of the operators.
+    pub fn policy_prefix_of(&self, name: &str) -> Result<String, Error> {
+        Ok(self.rows.effective::<Policy>(name, space::policy)?.0)
+    }
+
     /// A prefix without a policy has no settings of its own.
     pub fn own_settings(&self, prefix: &str) -> Result<OwnSettings, Error> {
         Ok(self.rows.own_settings(prefix)?)
@@ -98,12 +127,6 @@ impl View {
     pub fn residency(&self, name: &str) -> Result<(String, bool), Error> {
         let (prefix, FlagRow(is_strict)) = self.rows.effective(name, space::residency)?;
         Ok((prefix, is_strict))
-    }
-
-    /// Returns the prefixes that set a residency, sorted.
-    pub fn residency_policies(&self) -> Result<Vec<(String, bool)>, Error> {
-        let rows = self.rows.all(Space::Residencies)?;
-        Ok(rows.into_iter().map(|(prefix, FlagRow(is_strict))| (prefix, is_strict)).collect())
     }
 
     /// True if other regions may hold the blobs of `name` while regions of its placement cannot.

@@ -41,8 +41,13 @@ impl View {
     }
     /// Returns the retention policies of operators, and then those of teams. A prefix can have both.
     pub fn all_retentions(&self) -> Result<Vec<(String, Retention)>, Error> {
-        let operators = self.retentions()?.into_iter().map(|(prefix, row)| (prefix, row.retention));
-        let teams = self.team_policies("")?.into_iter();
+        self.related_retentions("")
+    }
+    /// Like [`View::all_retentions`], for the policies at, above and under a prefix.
+    pub(super) fn related_retentions(&self, prefix: &str) -> Result<Vec<(String, Retention)>, Error> {
+        let operators = self.rows.related::<RetentionRow>(prefix, space::retention)?;
+        let operators = operators.into_iter().map(|(prefix, row)| (prefix, row.retention));
+        let teams = self.related_team_policies(prefix)?.into_iter();
         Ok(operators.chain(teams.filter_map(|team| Some((team.prefix, team.settings.retention?)))).collect())
     }
     /// Returns the retention policies of operators, sorted by prefix.

@@ -8,10 +8,12 @@ use kv::database::prefix_end;
 
 use super::{Error, View};
 use crate::access::covers;
-use crate::rows::{BlobEntry, Placement, Policy};
+use crate::rows::{BlobEntry, Placement};
+use crate::table::derived;
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::space::{self, KeyBuilder, Space};
+use crate::table::zones::{Zone, Zones};
 
 /// Stands for a region that joins later. No placement lists it.
 const FUTURE_REGION: RegionId = RegionId(u32::MAX);
@@ -27,51 +29,6 @@ pub struct ReplicasOutside {
     /// The blobs that stay outside, because another repository places them there.
     pub shared: BTreeSet<Digest>,
     pub entries_read: usize,
-}
-
-/// The repositories under a prefix, except those under a longer prefix that sets a placement or residency.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Zone {
-    pub prefix: String,
-    pub placement: Placement,
-    /// Never set without a region list.
-    pub is_strict: bool,
-}
-
-impl Zone {
-    /// True if the zone's blobs may be stored in `region`, or pass through it.
-    pub fn permits(&self, region: RegionId) -> bool {
-        !self.is_strict || self.placement.includes(region)
-    }
-}
-
-/// Divides all repository names into zones.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Zones {
-    /// Always has the empty prefix.
-    by_prefix: BTreeMap<String, Zone>,
-    has_strict: bool,
-}
-
-impl Zones {
-    pub fn has_strict(&self) -> bool {
-        self.has_strict
-    }
-
-    pub fn of(&self, name: &str) -> &Zone {
-        Policy::prefixes(name).find_map(|prefix| self.by_prefix.get(prefix)).unwrap_or(&self.by_prefix[""])
-    }
-
-    /// The zones that a repository under `prefix` can be in.
-    pub fn under(&self, prefix: &str) -> Vec<&Zone> {
-        let nested = self.by_prefix.values().filter(|zone| zone.prefix != prefix && covers(prefix, &zone.prefix));
-        std::iter::once(self.of(prefix)).chain(nested).collect()
-    }
-
-    /// The strict zones that `region` is outside of.
-    pub fn excluding(&self, region: RegionId) -> impl Iterator<Item = &Zone> {
-        self.by_prefix.values().filter(move |zone| !zone.permits(region))
-    }
 }
 
 /// The regions that may run an import, mirror or export of `zones`, best first. None means that the job waits.
@@ -93,16 +50,9 @@ pub fn job_regions(zones: &[&Zone], available: &[RegionId], chosen: Option<Regio
 }
 
 impl View {
+    /// Only the first call on a database reads rows.
     pub fn zones(&self) -> Result<Zones, Error> {
-        let placed = self.placements()?.into_iter().map(|(prefix, _)| prefix);
-        let resident = self.residency_policies()?.into_iter().map(|(prefix, _)| prefix);
-        let mut by_prefix = BTreeMap::new();
-        for prefix in placed.chain(resident).chain([String::new()]) {
-            let (_, placement) = self.rows.effective_placement(&prefix)?;
-            let is_strict = self.resident_regions(&prefix)?.is_some();
-            by_prefix.insert(prefix.clone(), Zone { prefix, placement, is_strict });
-        }
-        Ok(Zones { has_strict: by_prefix.values().any(|zone| zone.is_strict), by_prefix })
+        Ok(Zones::clone(&*derived::read::<Zones>(&self.rows)?))
     }
 
     /// The `digests` that `region` must not have: every repository that contains one, also from its trash, is in a
@@ -153,7 +103,7 @@ impl View {
             stores.push((store.id, self.rows.region_of(store.member)?));
         }
         let mut found = ReplicasOutside::default();
-        for zone in zones.by_prefix.values().filter(|zone| zone.is_strict) {
+        for zone in zones.strict() {
             let is_moving = self.placement_move()?.is_some_and(|row| covers(&row.prefix, &zone.prefix));
             self.visit_blob_entries(zones, zone, None, &mut |_, digest| {
                 found.entries_read += 1;

@@ -3,7 +3,7 @@
 use domain::{Digest, RepositoryName, Revision};
 
 use super::records::job_id;
-use crate::apply::{ApplyContext, ApplyError, resident_placement};
+use crate::apply::{ApplyContext, ApplyError};
 use crate::level::VERDICTS_LEVEL;
 use crate::rows::{
     ImageScan, PackageSet, Placement, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanOrigin, ScanPriority,
@@ -12,6 +12,7 @@ use crate::rows::{
 use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::scan::{self, Index, ReadScans as _};
+use crate::table::zones::resident_placement;
 
 /// These limits are part of format level 14. This one is for the repositories that are searched for a result.
 const SOURCES_MAX: usize = 64;

@@ -14,7 +14,9 @@ use crate::apply::{CommandResponse, apply};
 use crate::command::{Command, Proposal};
 use crate::outcome::{Outcome, Refusal};
 use crate::table::access_control::{self, ReadAccess as _};
-use crate::table::{Batch, TABLE};
+use crate::table::derived::{self, DerivedIndex as _};
+use crate::table::zones::Zones;
+use crate::table::{Batch, TABLE, row_counts};
 use crate::view::invariants;
 use crate::view::{Freshness, View};
 use crate::wire::{decode_proposal, encode_proposal};
@@ -60,7 +62,7 @@ fn write_log(
         assert_eq!(decode_proposal(encode_proposal(&proposal)).as_ref(), Ok(&proposal));
         let response = fixture.propose(&proposal);
         if matches!(proposal.command, Command::Auth(_) | Command::Team(_)) {
-            assert_access_equals_rebuild(&fixture.database);
+            assert_indexes_equal_rebuild(&fixture.database);
         }
         log.push((proposal, response));
         let is_decommission_step = matches!(log[log.len() - 1].0.command, Command::AdvanceDecommission { .. });
@@ -71,9 +73,11 @@ fn write_log(
     log
 }
 
-fn assert_access_equals_rebuild(database: &Database) {
+fn assert_indexes_equal_rebuild(database: &Database) {
     let rows = database.read().unwrap();
     assert_eq!(*rows.access().unwrap(), access_control::load(&rows).unwrap());
+    assert_eq!(*derived::read::<Zones>(&rows).unwrap(), Zones::load(&rows).unwrap());
+    row_counts::check_invariants(&rows);
 }
 
 fn run(seed: u64, reopen: bool) -> (Fixture, Vec<(Proposal, CommandResponse)>) {
@@ -128,7 +132,7 @@ fn replay(seed: u64, log: &[(Proposal, CommandResponse)], first: &Fixture) {
             batch.set_last_applied(&index.to_be_bytes()).unwrap();
         }
         batch.commit(CommitMode::Visible).unwrap();
-        assert_access_equals_rebuild(&database);
+        assert_indexes_equal_rebuild(&database);
         if rng.one_in(40) {
             database.sync().unwrap();
             drop(database);

@@ -4,15 +4,17 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use domain::{Digest, MemberId, ReplicaId, Revision};
+use domain::{Digest, Durability, MemberId, Reference, RegionId, ReplicaId, Revision};
 use kv::database::{CommitMode, Database};
 
 use super::access::{grant, password_user, robot, run_as};
 use super::backfill::{numbered_digest, record};
 use super::fixture::{Fixture, digest, policy, put, repo, tag};
 use super::teams::{group, remove};
-use crate::command::{AuthChange, Command, IdentityChange, PutManifest, ReplicaRef, SetPolicy, TrashChange};
-use crate::rows::{Retention, TrashAction};
+use crate::command::{
+    AuthChange, Command, IdentityChange, ManifestChild, PutManifest, ReplicaRef, SetPolicy, TeamChange, TrashChange,
+};
+use crate::rows::{Placement, Retention, TeamPolicy, TrashAction};
 use crate::view::{Freshness, RetentionScan, View};
 use crate::{Outcome, Resource};
 
@@ -112,8 +114,8 @@ fn prefix_within_its_size_limit_is_measured_without_reading_references() {
     assert!(counter.take() < 250, "there are 800 references");
 }
 
-#[test]
-fn preview_of_a_very_large_restore_only_counts_its_entries() {
+/// The deleted repository `r`, with 12 manifests and 1,200 tags.
+fn large_deleted_repository() -> Fixture {
     let mut fixture = Fixture::one_region();
     fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(HOUR), ..policy("r") }));
     fixture.record("r", 1, 1);
@@ -124,6 +126,25 @@ fn preview_of_a_very_large_restore_only_counts_its_entries() {
     let delete = TrashChange::Repository { action: TrashAction::Delete, repository: repo("r"), since: None };
     fixture.run_ok(Command::Trash(delete));
     (0..5).for_each(|_| fixture.run_ok(Command::Trash(TrashChange::Advance(repo("r")))));
+    fixture
+}
+
+#[test]
+fn trial_of_a_restore_stops_when_its_time_is_up() {
+    let fixture = large_deleted_repository();
+    let restore = TrashChange::Repository { action: TrashAction::Restore, repository: repo("r"), since: None };
+    let commands = [Command::Trash(restore)];
+    let restored = |has_time: bool| {
+        let trial = fixture.view().try_commands(0, &commands, &|| has_time).unwrap().unwrap();
+        (trial.is_complete, trial.after.repository(&repo("r")).unwrap().unwrap().tags)
+    };
+    assert_eq!(restored(true), (true, 1_200));
+    assert!(matches!(restored(false), (false, 1..=400)), "{:?}", restored(false));
+}
+
+#[test]
+fn preview_of_a_very_large_restore_only_counts_its_entries() {
+    let fixture = large_deleted_repository();
     let counter = Counter::new(&fixture);
     let report = counter.view().preview_trash_job(TrashAction::Restore, &repo("r"), None).unwrap().unwrap();
     assert_eq!((report.manifests, report.tags.count), (12, 1_200));
@@ -223,4 +244,81 @@ fn rows_read_beside(other_teams: usize) -> usize {
 fn access_changes_read_no_rows_of_other_teams() {
     let [few, many] = [50, 150].map(rows_read_beside);
     assert!(many < few + 50, "{few} rows grew to {many}; a single scan would add 100");
+}
+
+fn policy_commands(prefix: &str) -> [Command; 2] {
+    let operators = SetPolicy {
+        durability: Some(Durability::All),
+        placement: Some(Placement::Regions([RegionId(1)].into())),
+        strict_residency: Some(true),
+        retention: Some(Retention { last: Some(3), ..Retention::default() }),
+        ..policy(prefix)
+    };
+    let team = TeamPolicy { immutable_tags: vec!["v*".to_owned()], ..TeamPolicy::default() };
+    [Command::SetPolicy(operators), Command::Team(TeamChange::SetPolicy { prefix: prefix.to_owned(), policy: team })]
+}
+
+/// The rows that new policies read, with the zones after them and their forecasts.
+fn rows_read_beside_policies(others: usize) -> usize {
+    let mut fixture = Fixture::one_region();
+    let commands = (0..others).flat_map(|number| policy_commands(&format!("other{number}")));
+    commands.for_each(|command| fixture.run_ok(command));
+    assert_eq!(fixture.view().zones().unwrap().under("").len(), others + 1);
+    fixture.database.flush().commit(CommitMode::Visible).unwrap();
+    let counter = Counter::new(&fixture);
+    fixture.database = counter.database.clone();
+    for prefix in ["pay/eu", "pay"] {
+        policy_commands(prefix).into_iter().for_each(|command| fixture.run_ok(command));
+        assert_eq!(fixture.view().zones().unwrap().of(prefix).prefix, prefix);
+        assert!(fixture.view().forecast_deletions(prefix, 9, &|| true).unwrap().is_complete);
+    }
+    counter.take()
+}
+
+#[test]
+fn policy_changes_read_no_rows_of_other_prefixes() {
+    let [few, many] = [50, 150].map(rows_read_beside_policies);
+    assert!(many < few + 50, "{few} rows grew to {many}; a single scan would add 100");
+}
+
+#[test]
+fn nested_zone_follows_the_residency_of_its_parent() {
+    let mut fixture = Fixture::one_region();
+    let placement = Some(Placement::Regions([RegionId(1)].into()));
+    fixture.run_ok(Command::SetPolicy(SetPolicy { placement, ..policy("pay/eu") }));
+    let before = fixture.view().zones().unwrap();
+    fixture.run_ok(Command::SetPolicy(SetPolicy { strict_residency: Some(true), ..policy("pay") }));
+    assert!(fixture.view().zones().unwrap().of("pay/eu/app").is_strict);
+    assert!(!before.has_strict(), "an earlier snapshot does not change");
+    fixture.run_ok(Command::SetPolicy(SetPolicy { remove: true, ..policy("pay") }));
+    assert_eq!(fixture.view().zones().unwrap(), before);
+}
+
+/// The rows that deleting, and then restoring, an index reads. Its children share a layer.
+fn rows_read_to_move_image(parts: u32) -> [usize; 2] {
+    let mut fixture = Fixture::one_region();
+    fixture.record("r", 1, 1);
+    let mut children = Vec::new();
+    for digest in (1..=parts).map(numbered_digest) {
+        fixture.put_ok(PutManifest { digest, ..put("r", 100, &[1], &[]) });
+        children.push(ManifestChild { digest, size: 10, exempt: false, may_be_manifest: true });
+    }
+    fixture.put_ok(PutManifest { children, ..put("r", 101, &[], &["v1"]) });
+    [TrashAction::Delete, TrashAction::Restore].map(|action| {
+        let reference = Reference::Tag(tag("v1"));
+        let change = TrashChange::Image { action, repository: repo("r"), reference, since: None };
+        let proposal = fixture.proposal(Command::Trash(change));
+        fixture.database.flush().commit(CommitMode::Visible).unwrap();
+        let counter = Counter::new(&fixture);
+        let outcome = counter.view().dry_run(&proposal).unwrap();
+        assert!(matches!(&outcome, Outcome::Trash(report) if report.manifests == u64::from(parts) + 1), "{outcome:?}");
+        assert_eq!(fixture.propose(&proposal).outcome, outcome);
+        counter.take()
+    })
+}
+
+#[test]
+fn moving_an_image_reads_rows_in_proportion_to_its_parts() {
+    let [few, many] = [100, 400].map(rows_read_to_move_image);
+    assert!(many[0] < 5 * few[0] && many[1] < 5 * few[1], "{few:?} rows grew to {many:?}");
 }
