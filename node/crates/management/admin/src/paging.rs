@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use crate::Error;
 
 /// The largest kind of item, a policy, is smaller than 8 KiB.
-const PAGE_ITEMS: usize = 400;
+pub(crate) const PAGE_ITEMS: usize = 400;
 const PAGE_ROWS_DEFAULT: usize = 100;
 
 /// The size of a page, for a request's `limit`.
@@ -25,16 +25,16 @@ pub(crate) fn unknown_cursor() -> Error {
 /// The items that follow the cursor `after`, and the cursor of the next page. `sorted` is in the order of `key`, which
 /// is never empty.
 pub(crate) fn page_after<T>(
-    mut sorted: Vec<T>,
+    sorted: impl IntoIterator<Item = T>,
     after: &str,
     limit: u32,
     key: impl Fn(&T) -> String,
 ) -> Result<(Vec<T>, Option<String>), Error> {
     let limit = page_limit(limit)?;
-    sorted.retain(|item| key(item).as_str() > after);
-    let next = (sorted.len() > limit).then(|| key(&sorted[limit - 1]));
-    sorted.truncate(limit);
-    Ok((sorted, next))
+    let mut page = Vec::from_iter(sorted.into_iter().filter(|item| key(item).as_str() > after).take(limit + 1));
+    let next = (page.len() > limit).then(|| key(&page[limit - 1]));
+    page.truncate(limit);
+    Ok((page, next))
 }
 
 /// Empty input starts a new scan.

@@ -6,11 +6,13 @@ pub mod issuers;
 pub(crate) mod principals;
 mod warnings;
 
+use std::collections::BTreeSet;
+
 use boxed::boxed;
 use credentials::Federation;
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, Inactivity};
 use state::command::{AuthChange, Command};
-use state::rows::{Actions, Principal, TagFilter};
+use state::rows::{Actions, Grant, Principal, TagFilter};
 use state::view::View;
 
 use crate::parse::parse_repository;
@@ -141,6 +143,31 @@ pub fn groups_of(account: &Principal) -> impl Iterator<Item = &str> {
     account.all_groups().chain(account.team_groups.iter().map(String::as_str))
 }
 
+type Principals<'a> = Box<dyn Iterator<Item = &'a Principal> + 'a>;
+type Grants<'a> = Box<dyn Iterator<Item = (&'a str, &'a str, &'a Grant)> + 'a>;
+
+/// The sorted principals and grants from about the cursor `after` on. With `only`, that account and the grants that
+/// apply to it.
+fn select<'a>(access: &'a AccessControl, only: Option<&str>, after: &str) -> (Principals<'a>, Grants<'a>) {
+    let Some(only) = only else {
+        let principals: Principals<'a> = match after.strip_prefix("2 ") {
+            Some(_) => Box::new(std::iter::empty()),
+            None => Box::new(access.principals_from(after.strip_prefix("1 ").unwrap_or_default())),
+        };
+        let (prefix, grantee) = after.strip_prefix("2 ").and_then(|grant| grant.split_once(' ')).unwrap_or_default();
+        return (principals, Box::new(access.grants_from(prefix, grantee)));
+    };
+    let account = access.account(only);
+    let groups = account.into_iter().flat_map(groups_of).map(|group| format!("{GROUP_PREFIX}{group}"));
+    let mut grants = Vec::new();
+    for grantee in BTreeSet::from_iter(groups.chain([only.to_owned(), ALL_CLIENTS.to_owned()])) {
+        // This borrows the grantee's name from `access`.
+        grants.extend(access.grants_of(&grantee).filter_map(|(prefix, _)| access.grants_from(prefix, &grantee).next()));
+    }
+    grants.sort_by_key(|(prefix, grantee, _)| (*prefix, *grantee));
+    (Box::new(account.into_iter()), Box::new(grants.into_iter()))
+}
+
 /// Lists principals and grants and, if requested, one client's effective permissions in a repository.
 pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAccessResponse, Error> {
     let ShowAccessRequest { repository, name, after, only } = request;
@@ -152,19 +179,14 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
         let allowed = access.permissions(Some(name.as_str()).filter(|name| !name.is_empty()), &parsed);
         Some(grant_to_api(&repository, &name, allowed.actions, list_tag_globs(allowed.push_tags)))
     };
-    let mut principals = access.principals();
-    principals.retain(|principal| only.as_ref().is_none_or(|only| principal.name == *only));
-    let has_member = |group: &str| principals.iter().any(|member| groups_of(member).any(|name| name == group));
-    let in_group = |grantee: &str| grantee.strip_prefix(GROUP_PREFIX).is_some_and(has_member);
-    let applies =
-        |grantee: &str| only.as_ref().is_none_or(|only| grantee == only || grantee == ALL_CLIENTS || in_group(grantee));
+    let (principals, grants) = select(&access, only.as_deref(), after.as_deref().unwrap_or_default());
     let mut page =
         ShowAccessResponse { login_required: access.is_login_required, allowed, ..ShowAccessResponse::default() };
     let (mut bytes, mut last) = (0, String::new());
     // Cursors sort in the order of the listing: principals first, then grants by prefix and grantee.
     let mut admit = |cursor: String, size: usize, page: &mut ShowAccessResponse| {
         let Some(after) = &after else { return true };
-        if cursor <= *after || !page.next.is_empty() {
+        if cursor <= *after {
             return false;
         }
         if bytes >= PAGE_BYTES {
@@ -174,13 +196,19 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
         (bytes, last) = (bytes + size + cursor.len(), cursor);
         true
     };
-    for entry in &principals {
+    for entry in principals {
+        if !page.next.is_empty() {
+            break;
+        }
         let size = entry.credential.len() + entry.actor.len() + groups_of(entry).map(str::len).sum::<usize>();
         if admit(format!("1 {}", entry.name), size, &mut page) {
             page.principals.push(principal_to_api(&access, entry));
         }
     }
-    for (prefix, grantee, grant) in access.grants().into_iter().filter(|(_, grantee, _)| applies(grantee)) {
+    for (prefix, grantee, grant) in grants {
+        if !page.next.is_empty() {
+            break;
+        }
         if admit(format!("2 {prefix} {grantee}"), grant.tags.iter().map(String::len).sum(), &mut page) {
             page.grants.push(ApiGrant {
                 unclaimed: access.is_unclaimed(grantee),
@@ -191,4 +219,41 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
     }
     add_robot_use(services, &access, &mut page.principals)?;
     Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use kv::database::Database;
+    use state::command::SetPrincipal;
+
+    use super::*;
+    use crate::policies::policy::tests::new_cluster;
+
+    #[test]
+    fn selection_starts_at_its_cursor_or_has_only_what_applies_to_one_account() {
+        let mut changes = Vec::new();
+        for name in ["ci", "deploy"] {
+            let groups = Some([format!("{name}s")].into());
+            let credential = Some("sha256:00".to_owned() + name);
+            let robot = SetPrincipal { name: name.to_owned(), credential, groups, ..SetPrincipal::default() };
+            changes.push(AuthChange::SetPrincipal(robot));
+        }
+        for (prefix, grantee) in [("b", "*"), ("a", "deploy"), ("a", "ci"), ("", "@cis"), ("a/b", "@deploys")] {
+            let grant = Some(Grant { actions: Actions::PULL, tags: Vec::new() });
+            changes.push(AuthChange::Grant { prefix: prefix.to_owned(), grantee: grantee.to_owned(), grant });
+        }
+        let database = Database::in_memory(&[state::TABLE]).unwrap();
+        let commands = Vec::from_iter(changes.into_iter().map(Command::Auth));
+        let access = new_cluster(&database).after(&commands).unwrap().unwrap().access().unwrap();
+        let selected = |only: Option<&str>, after: &str| {
+            let (principals, grants) = select(&access, only, after);
+            let grants = grants.map(|(prefix, grantee, _)| format!("{prefix}={grantee}"));
+            Vec::from_iter(principals.map(|account| account.name.clone()).chain(grants)).join(" ")
+        };
+        assert_eq!(selected(None, "1 d"), "deploy =@cis a=ci a=deploy a/b=@deploys b=*");
+        assert_eq!(selected(None, "2 a d"), "a=deploy a/b=@deploys b=*");
+        assert_eq!(selected(Some("ci"), ""), "ci =@cis a=ci b=*");
+        assert_eq!(selected(Some("@deploys"), ""), "a/b=@deploys b=*");
+        assert_eq!(Vec::from_iter(access.groups_from("cis")), ["cis", "deploys"]);
+    }
 }

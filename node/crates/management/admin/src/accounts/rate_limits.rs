@@ -100,7 +100,7 @@ pub fn list(services: &Services, request: ListRateLimitsRequest) -> Result<ListR
         let limits = access.rate_limits.iter().map(|(subject, limit)| to_message(subject, *limit)).collect();
         return Ok(ListRateLimitsResponse { limits });
     }
-    if client != ANONYMOUS && access.principals().iter().all(|account| account.name != client) {
+    if client != ANONYMOUS && access.account(&client).is_none() {
         let hint = "name a user or robot from `cluster-cli access show`, or `anonymous`";
         return Err(Error::invalid(format!("there is no user or robot `{client:.200}`"), hint));
     }

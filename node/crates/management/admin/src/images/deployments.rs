@@ -101,13 +101,15 @@ pub fn is_accessible(caller: &Context, id: &str, operation: Operation) -> bool {
 
 /// The id of a reporter that the caller may see.
 fn find(caller: &Context, name: &str) -> Result<String, Error> {
+    if caller.view().reporter(name)?.is_some() && is_accessible(caller, name, Operation::ListReporters) {
+        return Ok(name.to_owned());
+    }
     let ids = caller.view().reporters()?.into_iter().map(|(id, _)| id);
-    let mut ids = Vec::from_iter(ids.filter(|id| id == name || rows::Reporter::split(id).1 == name));
+    let mut ids = Vec::from_iter(ids.filter(|id| rows::Reporter::split(id).1 == name));
     ids.retain(|id| is_accessible(caller, id, Operation::ListReporters));
     match &ids[..] {
         [] => Err(Error::not_found(format!("there is no reporter `{name:.200}`"), "see `cluster-cli deployed list`")),
         [only] => Ok(only.clone()),
-        _ if ids.iter().any(|id| id == name) => Ok(name.to_owned()),
         _ => {
             let hint = format!("name one of {}", ids.iter().take(NAMED_MAX).join(", "));
             Err(Error::precondition(format!("several accounts have a reporter `{name}`"), hint))
@@ -116,9 +118,10 @@ fn find(caller: &Context, name: &str) -> Result<String, Error> {
 }
 
 pub fn reporters(caller: &Context, request: ListReportersRequest) -> Result<ListReportersResponse, Error> {
-    let mut all = caller.view().reporters()?;
-    all.retain(|(id, _)| is_accessible(caller, id, Operation::ListReporters));
-    let (page, next) = page_after(all, &request.after, request.limit, |(id, _)| id.clone())?;
+    let all = caller.view().reporters_from(&request.after)?;
+    let visible = all.filter_ok(|(id, _)| is_accessible(caller, id, Operation::ListReporters));
+    let cursor = |(id, _): &(String, rows::Reporter)| id.clone();
+    let (page, next) = visible.process_results(|all| page_after(all, &request.after, request.limit, cursor))??;
     let describe = |(reporter, row): (String, rows::Reporter)| Reporter {
         reporter,
         images: row.entries.into(),

@@ -4,7 +4,7 @@ pub(crate) mod model;
 pub(crate) mod survey;
 pub mod team;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use boxed::boxed;
 use consensus::{ProposeError, ReadConsistency};
@@ -17,9 +17,9 @@ use state::rows::{Placement, PolicyLayer, Region};
 use state::view::{Error as StateError, View};
 
 pub use self::model::read;
-use self::model::storage_regions;
+use self::model::{read_with_parents, storage_regions};
 pub use self::survey::dry_run;
-use crate::paging::keep_page;
+use crate::paging::{PAGE_ITEMS, keep_page};
 use crate::parse::parse_repository;
 use crate::policies::retention;
 use crate::types::{ExpiryRules, Policy, Problem, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy};
@@ -123,23 +123,17 @@ pub fn policies(
     name: Option<&RepositoryName>,
     from: Option<&str>,
 ) -> Result<ShowPoliciesResponse, StateError> {
-    let all = read(view, &[name.map_or("", |name| name.as_str())])?;
-    let (mut prefixes, mut teams) = match name {
-        None => (Vec::from_iter(all.own.keys().cloned()), view.team_policies("")?),
-        Some(name) => (vec![view.policy(name)?.0], view.policy_layers(name.as_str())?),
-    };
-    teams.retain(|layer| layer.is_team);
-    let next = keep_common_page(&mut prefixes, &mut teams, from);
-    let placements: BTreeMap<String, Placement> = view.placements()?.into_iter().collect();
-    let with_trash = |quota: &(String, state::rows::QuotaRow)| {
-        Ok(retention::quota_to_api(quota.clone(), view.trash_bytes_under(&quota.0)?))
+    let PolicyPage { prefixes, teams, next } = select_page(view, name, from)?;
+    let all = read_with_parents(view, prefixes.iter().map(String::as_str).chain(name.map(RepositoryName::as_str)))?;
+    let with_trash = |quota: (String, state::rows::QuotaRow)| -> Result<_, StateError> {
+        let trash_bytes = view.trash_bytes_under(&quota.0)?;
+        Ok(retention::quota_to_api(quota, trash_bytes))
     };
     let regions = view.regions()?;
-    let quotas = name.map_or_else(|| view.quotas(), |name| view.quotas_of(name))?;
     // A cache has no trash, whatever the policies say.
     let is_cached = name.is_some_and(|name| policy::ancestors(name.as_str()).any(|above| all.caches.contains(above)));
     let default_trash_ms = default_trash_of(view, name)?;
-    let show = |prefix: &String| {
+    let show = |prefix: &String| -> Result<Policy, StateError> {
         let resolved = all.resolved(prefix);
         let mut sources = all.sources(prefix);
         if is_cached {
@@ -147,18 +141,19 @@ pub fn policies(
         }
         let source = |setting| all.source(prefix, setting).filter(|source| all.sets(source, setting));
         let is_shown = |setting| name.is_some() || all.sets(prefix, setting);
-        let placement = source(Setting::Placement).and_then(|source| placements.get(source));
+        let placed = source(Setting::Placement).map(|source| view.stored_policy(source)).transpose()?.flatten();
+        let placement = placed.and_then(|stored| stored.placement);
         let retention_prefix = source(Setting::Retention).filter(|_| is_shown(Setting::Retention));
         let expire = source(Setting::Expire).filter(|_| is_shown(Setting::Expire)).and(resolved.expire);
-        let quotas = quotas.iter().filter(|(quota_prefix, _)| name.is_some() || quota_prefix == prefix);
+        let quotas = name.map_or_else(|| own_quota(view, prefix), |name| view.quotas_of(name))?;
         Ok(Policy {
             prefix: prefix.clone(),
             durability: resolved.durability.unwrap_or_default(),
             sparse: resolved.sparse.unwrap_or_default(),
             immutable_tags: resolved.immutable_tags.unwrap_or_default(),
             gc_grace_ms: resolved.gc_grace_ms,
-            regions: placement.map(|placement| region_names(&regions, placement)).unwrap_or_default(),
-            quotas: quotas.map(with_trash).collect::<Result<_, StateError>>()?,
+            regions: placement.map(|placement| region_names(&regions, &placement)).unwrap_or_default(),
+            quotas: quotas.into_iter().map(with_trash).collect::<Result<_, StateError>>()?,
             retention: retention_prefix.and(resolved.retention).map(Into::into),
             retention_prefix: retention_prefix.unwrap_or_default().to_owned(),
             expire: expire.map(|rules| ExpiryRules { rules: ExpiryRule::convert(rules) }),
@@ -194,14 +189,40 @@ fn default_trash_of(view: &View, name: Option<&RepositoryName>) -> Result<Option
     view.has_default_trash(name.as_str())?.then(|| view.default_trash_ms()).transpose()
 }
 
-/// Reduces the policies of operators and of teams to one page of their prefixes. Returns the next page's cursor.
-fn keep_common_page(prefixes: &mut Vec<String>, teams: &mut Vec<PolicyLayer>, from: Option<&str>) -> String {
+fn own_quota(view: &View, prefix: &str) -> Result<Vec<(String, state::rows::QuotaRow)>, StateError> {
+    let quota = view.stored_policy(prefix)?.and_then(|stored| stored.quota);
+    Ok(Vec::from_iter(quota.map(|row| (prefix.to_owned(), row))))
+}
+
+struct PolicyPage {
+    /// Those with a policy of the operators.
+    prefixes: Vec<String>,
+    teams: Vec<PolicyLayer>,
+    next: String,
+}
+
+/// One page of the prefixes that have a policy of operators or of teams. With `name`, only those that apply to it.
+fn select_page(view: &View, name: Option<&RepositoryName>, from: Option<&str>) -> Result<PolicyPage, StateError> {
+    let (mut prefixes, mut teams) = if let Some(name) = name {
+        (vec![view.policy(name)?.0], view.policy_layers(name.as_str())?)
+    } else {
+        // One more than a page shows where the next one begins.
+        let limit = if from.is_some() { PAGE_ITEMS + 1 } else { usize::MAX };
+        let first = from.unwrap_or_default();
+        let prefixes = view.policy_prefixes_from(false, first)?.take(limit).collect::<Result<Vec<_>, _>>()?;
+        let mut teams = Vec::new();
+        for prefix in view.policy_prefixes_from(true, first)?.take(limit) {
+            teams.extend(view.team_policy(&prefix?)?);
+        }
+        (prefixes, teams)
+    };
+    teams.retain(|layer| layer.is_team);
     let all: BTreeSet<String> = prefixes.iter().chain(teams.iter().map(|layer| &layer.prefix)).cloned().collect();
     let mut page = Vec::from_iter(all);
     let next = keep_page(&mut page, from, String::as_str);
     prefixes.retain(|prefix| page.binary_search(prefix).is_ok());
     teams.retain(|layer| page.binary_search(&layer.prefix).is_ok());
-    next
+    Ok(PolicyPage { prefixes, teams, next })
 }
 
 /// `None` if the operators' policy alone says what applies.

@@ -8,7 +8,7 @@ use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
-use state::access::{GROUP_PREFIX, covers, is_public_grantee};
+use state::access::{AccessControl, GROUP_PREFIX, covers, is_public_grantee};
 use state::rows::{self, Actions};
 
 use crate::accounts::access::grants::{is_editable, subject};
@@ -84,6 +84,12 @@ struct Row<'a> {
 impl<'a> Row<'a> {
     fn new((prefix, grantee, grant): (&'a str, &'a str, &'a rows::Grant)) -> Row<'a> {
         Row { prefix, grantee, actions: grant.actions, tags: &grant.tags }
+    }
+
+    /// The grants from the cursor of a listing on.
+    fn from_cursor(access: &'a AccessControl, listing: &Listing) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        let (prefix, grantee) = listing.start().split_once(',').unwrap_or_default();
+        access.grants_from(prefix, grantee).map(Row::new)
     }
 
     /// A comma sorts before every character of a prefix, so the cursors have the order of the grants.
@@ -164,7 +170,7 @@ impl GrantName {
 pub async fn list(context: &Context, input: ListGrants) -> Result<Page<Grant>, Error> {
     let scan = move |context: &Context| {
         let scope = Scope::of(context)?;
-        let rows = context.viewer().access().grants().into_iter().map(Row::new).filter(|row| {
+        let rows = Row::from_cursor(context.viewer().access(), &input.listing).filter(|row| {
             covers(input.prefix.as_deref().unwrap_or_default(), row.prefix)
                 && input.grantee.as_ref().is_none_or(|wanted| wanted == row.grantee)
         });
@@ -189,7 +195,7 @@ pub(crate) fn retain_visible(context: &Context, grants: &mut Vec<crate::types::G
 /// One page of the grants that take effect in a namespace. The caller must be allowed to read the namespace.
 pub(super) fn members(context: &Context, namespace: &str, listing: &Listing) -> Result<Page<Grant>, Error> {
     let scope = Scope::of(context)?;
-    let rows = context.viewer().access().grants().into_iter().map(Row::new).filter_map(|row| {
+    let rows = Row::from_cursor(context.viewer().access(), listing).filter_map(|row| {
         if covers(namespace, row.prefix) {
             scope.effective(row, row.prefix)
         } else if covers(row.prefix, namespace) {

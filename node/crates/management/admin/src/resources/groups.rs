@@ -2,7 +2,6 @@
 //! admins its team groups, which are named `NAMESPACE/NAME`.
 
 pub use crate::accounts::access::groups::resource;
-use std::collections::BTreeSet;
 
 use boxed::boxed;
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;
@@ -72,8 +71,8 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Group>, Erro
     context.authorize(Operation::ShowAccess)?;
     let scan = move |context: &Context| {
         let access = context.viewer().access();
-        let names: BTreeSet<_> = access.principals().into_iter().flat_map(crate::accounts::access::groups_of).collect();
-        Ok(input.page(names.into_iter().filter_map(|name| find(access, name)), |group| group.name.clone()))
+        let groups = access.groups_from(input.start()).filter_map(|name| find(access, name));
+        Ok(input.page(groups, |group| group.name.clone()))
     };
     context.blocking(scan).await
 }

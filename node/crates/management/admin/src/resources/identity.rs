@@ -35,6 +35,6 @@ pub fn login_options(backend: &Backend) -> LoginOptions {
     LoginOptions {
         issuers: issuers.collect(),
         can_browse: !access.is_login_required || !access.readable_prefixes(None).is_empty(),
-        has_users: !access.roles.is_empty() || access.principals().iter().any(|account| account.is_user()),
+        has_users: !access.roles.is_empty() || access.principals_from("").any(|account| account.is_user()),
     }
 }

@@ -20,6 +20,11 @@ pub struct Listing {
 }
 
 impl Listing {
+    /// No item of the page sorts before this.
+    pub(crate) fn start(&self) -> &str {
+        self.after.as_deref().unwrap_or_default()
+    }
+
     pub(crate) fn page<T>(&self, sorted: impl IntoIterator<Item = T>, name: impl Fn(&T) -> String) -> Page<T> {
         let text = self.q.as_deref().unwrap_or_default().to_lowercase();
         let matching = sorted.into_iter().filter(|item| name(item).to_lowercase().contains(&text));

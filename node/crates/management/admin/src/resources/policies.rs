@@ -3,12 +3,14 @@
 mod model;
 
 use boxed::boxed;
+use itertools::Itertools as _;
 use policy::{Policies, Setting};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::Resource;
 
-use self::model::PolicyRows;
+use self::model::describe;
+use crate::policies::policy::model::read_with_parents;
 use crate::policies::policy_changes::{authorize, subject, to_command};
 use crate::syntax::PREFIX;
 use crate::types::SetPolicyRequest;
@@ -35,10 +37,12 @@ pub struct PutPolicy {
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Error> {
     context.authorize(Operation::ShowPolicies)?;
     let scan = move |context: &Context| {
-        let rows = PolicyRows::read(context.view(), "")?;
         // The slash keeps the cursor of the empty prefix from being empty.
-        let page = input.page(rows.policies.own.keys(), |prefix| format!("/{prefix}"));
-        page.try_map(|prefix| rows.describe(context, prefix))
+        let first = input.after.as_deref().and_then(|after| after.strip_prefix('/')).unwrap_or_default();
+        let prefixes = context.view().policy_prefixes_from(false, first)?;
+        let page = prefixes.process_results(|prefixes| input.page(prefixes, |prefix| format!("/{prefix}")))?;
+        let policies = read_with_parents(context.view(), page.items.iter().map(String::as_str))?;
+        page.try_map(|prefix| describe(context, &policies, &prefix))
     };
     context.blocking(scan).await
 }
@@ -46,7 +50,10 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Err
 #[boxed]
 pub async fn get(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Policy, Error> {
     authorize(context, &prefix, Operation::ShowPolicies)?;
-    context.blocking(move |context| PolicyRows::read(context.view(), &prefix)?.describe(context, &prefix)).await
+    let read = move |context: &Context| {
+        describe(context, &read_with_parents(context.view(), std::iter::once(prefix.as_str()))?, &prefix)
+    };
+    context.blocking(read).await
 }
 
 fn reader(prefix: String) -> impl FnOnce(&Context) -> Result<Policies, Error> {

@@ -185,7 +185,8 @@ fn find<'a>(context: &'a Context, name: &str) -> Result<&'a Principal, Error> {
 pub async fn list(context: &Context, ListRobots { owner, listing }: ListRobots) -> Result<Page<Robot>, Error> {
     context.require_account()?;
     let scan = move |context: &Context| {
-        let robots = context.viewer().access().principals().into_iter().filter(|account| is_visible(context, account));
+        let accounts = context.viewer().access().principals_from(listing.start());
+        let robots = accounts.filter(|account| is_visible(context, account));
         let robots = robots.filter(|robot| owner.is_none() || robot.owner() == owner.as_deref());
         listing.page(robots, |robot| robot.name.clone()).try_map(|robot| describe(context, robot))
     };
@@ -194,7 +195,7 @@ pub async fn list(context: &Context, ListRobots { owner, listing }: ListRobots) 
 
 /// One page of the team robots in and under a namespace. The caller must be allowed to read the namespace.
 pub(super) fn page_in(context: &Context, namespace: &str, listing: &Listing) -> Result<Page<Robot>, Error> {
-    let accounts = context.viewer().access().principals().into_iter();
+    let accounts = context.viewer().access().principals_from(listing.start());
     let robots = accounts.filter(|account| account.namespace().is_some_and(|home| covers(namespace, home)));
     listing.page(robots, |robot| robot.name.clone()).try_map(|robot| describe(context, robot))
 }

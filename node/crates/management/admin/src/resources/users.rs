@@ -73,7 +73,7 @@ fn find<'a>(context: &'a Context, name: &str) -> Result<&'a Principal, Error> {
 pub async fn list(context: &Context, input: Listing) -> Result<Page<User>, Error> {
     context.authorize(Operation::ShowAccess)?;
     let scan = move |context: &Context| {
-        let users = context.viewer().access().principals().into_iter().filter(|account| account.is_user());
+        let users = context.viewer().access().principals_from(input.start()).filter(|account| account.is_user());
         input.page(users, |user| user.name.clone()).try_map(|user| describe(context, user))
     };
     context.blocking(scan).await

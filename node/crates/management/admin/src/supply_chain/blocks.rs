@@ -14,6 +14,7 @@ use std::time::Duration;
 use boxed::boxed;
 use domain::{Digest, Revision};
 use events::SiteLag;
+use itertools::Itertools as _;
 use runtime::clock::{self, Instant};
 use state::view::BlockId;
 use state::{View, rows};
@@ -32,7 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub fn list(context: &Context, request: ListBlocksRequest) -> Result<ListBlocksResponse, Error> {
     let view = context.view();
     let cursor = |((digest, import), _): &(BlockId, rows::Block)| format!("{digest} {import}");
-    let (page, next) = page_after(view.blocks()?, &request.after, request.limit, cursor)?;
+    let first = request.after.split(' ').next().and_then(|digest| Digest::parse(digest).ok());
+    let blocks = view.blocks_from(first.as_ref())?;
+    let (page, next) = blocks.process_results(|blocks| page_after(blocks, &request.after, request.limit, cursor))??;
     let items = page.into_iter().map(|(id, row)| describe(view, id, row)).collect::<Result<_, _>>()?;
     Ok(ListBlocksResponse { items, next })
 }
@@ -40,7 +43,7 @@ pub fn list(context: &Context, request: ListBlocksRequest) -> Result<ListBlocksR
 /// The block of a digest, and the stored images that it covers. The cluster's own block precedes an import's.
 pub(crate) fn show(view: &View, digest: Digest) -> Result<(Block, SetBlockResponse), Error> {
     let unknown = || Error::not_found(format!("{digest} has no block of its own"), "see `cluster-cli block list`");
-    let (id, row) = view.blocks()?.into_iter().find(|((blocked, _), _)| *blocked == digest).ok_or_else(unknown)?;
+    let (id, row) = view.first_block(&digest)?.ok_or_else(unknown)?;
     let parts = row.parts.iter().copied().collect();
     let layers = row.layers.iter().copied().collect();
     Ok((describe(view, id, row)?, Coverage::find(view, digest, &parts, &layers)?.describe(view)?))

@@ -11,7 +11,8 @@ use serde::Deserialize;
 use state::rows::Blob;
 
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
-const CACHED_MAX: usize = 4096;
+/// About 7 MB. A listing of more images than this reads every config blob each time.
+const CACHED_MAX: usize = 57_000;
 const CONCURRENT_READS: usize = 8;
 /// For all reads of one request. A slow disk or bucket leaves the remaining platforms unknown.
 const READ_TIME_MAX: Duration = Duration::from_millis(500);

@@ -7,7 +7,7 @@ use domain::repository::prefix_argument;
 use itertools::Itertools as _;
 use policy::{Policies, PolicySettings, QuotaLimits, Setting, describe_prefix};
 use state::command::{Inherit, SetPolicy};
-use state::rows::{Placement, Quota};
+use state::rows::{Placement, Policy, Quota};
 use state::view::{Error as StateError, View};
 
 use crate::error::{Error, ErrorKind, Step};
@@ -15,18 +15,28 @@ use crate::parse::{check_prefix, parse_durability, parse_repository};
 use crate::policies::retention;
 use crate::types::SetPolicyRequest;
 
+/// A request may not have been validated yet, and an invalid prefix has no policy.
+fn is_prefix(text: &str) -> bool {
+    text.is_empty() || parse_repository(text).is_ok()
+}
+
 /// Reads the policies at, above and under `prefixes`. The empty prefix selects all.
 pub fn read(view: &View, prefixes: &[&str]) -> Result<Policies, StateError> {
-    let mut related = BTreeSet::new();
-    for prefix in prefixes {
-        // A request may not have been validated yet, and an invalid prefix has no policy.
-        if !prefix.is_empty() && parse_repository(prefix).is_err() {
-            continue;
+    let valid = prefixes.iter().copied().filter(|prefix| is_prefix(prefix));
+    let mut names = BTreeSet::new();
+    // A parent comes first, and includes what is under its children.
+    for prefix in BTreeSet::from_iter(valid) {
+        if names.insert(prefix.to_owned()) {
+            names.extend(view.policy_prefixes(&Policy::start_of_nested(prefix))?);
         }
-        related.extend(policy::ancestors(prefix).map(str::to_owned));
-        let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        related.extend(view.policy_prefixes(&below)?);
     }
+    read_with_parents(view, names.iter().map(String::as_str))
+}
+
+/// Reads the policies at and above `names`, which is enough to resolve their settings.
+pub(crate) fn read_with_parents<'a>(view: &View, names: impl Iterator<Item = &'a str>) -> Result<Policies, StateError> {
+    let related =
+        BTreeSet::from_iter(names.filter(|name| is_prefix(name)).flat_map(policy::ancestors).map(str::to_owned));
     let meta = view.meta()?;
     let regions = view.regions()?;
     let inheriting = if view.is_inheriting_placement()? { view.placement_move()?.map(|row| row.prefix) } else { None };

@@ -1,5 +1,9 @@
 //! Compares the `policy` crate with the state machine, on random policies.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use domain::{
     ClusterId, Coordinates, Durability, JoinAttemptId, MemberId, MemberName, RegionName, RequestId, Revision,
     StorageKind,
@@ -162,6 +166,43 @@ fn read_of_one_prefix_equals_the_full_read_without_unrelated_policies() {
         assert!(!own.differs(&all.own[prefix], &Setting::ALL), "{prefix}");
         assert_eq!(related.effective(prefix), all.effective(prefix));
     }
+}
+
+/// A cluster with a policy on each of `p0000`, `p0001` and so on, and a team policy under each. The counter has the
+/// number of rows that the view has read.
+pub(crate) fn with_many_policies(count: usize) -> (View, Arc<AtomicUsize>) {
+    let rows = Arc::new(AtomicUsize::new(0));
+    let shared = Arc::clone(&rows);
+    let database = Database::in_memory(&[TABLE]).unwrap().with_progress_hook(move || {
+        shared.fetch_add(1, Ordering::Relaxed);
+    });
+    let mut commands = Vec::new();
+    for prefix in (0..count).map(|number| format!("p{number:04}")) {
+        let settings = TeamSettings { immutable_tags: words("v*"), ..TeamSettings::default() };
+        commands.push(team::to_command(&format!("{prefix}/team"), settings));
+        commands.push(Command::SetPolicy(SetPolicy {
+            prefix,
+            placement: Some(Placement::Everywhere),
+            quota: Some(state::rows::Quota { tags: Some(9), ..Default::default() }),
+            retention: Some(state::rows::Retention { last: Some(3), ..Default::default() }),
+            ..SetPolicy::default()
+        }));
+    }
+    let view = new_cluster(&database).after(&commands).unwrap().unwrap();
+    rows.store(0, Ordering::Relaxed);
+    (view, rows)
+}
+
+#[test]
+fn page_of_policies_reads_only_its_own_rows() {
+    let [few, many] = [PAGE_ITEMS + 10, PAGE_ITEMS + 110].map(|count| {
+        let (view, rows) = with_many_policies(count);
+        let page = policies(&view, None, Some("p0001")).unwrap();
+        assert_eq!((page.policies.len(), page.teams.len()), (PAGE_ITEMS / 2, PAGE_ITEMS / 2));
+        assert_eq!((page.next.as_str(), page.policies[0].quotas.len()), ("p0201", 1));
+        rows.load(Ordering::Relaxed)
+    });
+    assert!(many < few + 50, "{few} rows grew to {many}; a single scan would add 100");
 }
 
 proptest! {

@@ -1,6 +1,7 @@
 //! Compares two states: the images that would be deleted, and the tags that would stop being immutable.
 
-use std::collections::HashSet;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 
 use domain::{RepositoryName, Tag};
 use health::units::count;
@@ -33,9 +34,17 @@ pub(super) fn add_deletions(
     let forecast = after.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?;
     findings.is_complete &= forecast.is_complete;
     let mut deletions = Vec::new();
+    let mut rules = HashMap::new();
     for (item, freed) in forecast.items.iter().zip(after.freed_bytes(&forecast.items)?) {
-        let is_new =
-            if item.is_due { has_new_rules(item.repository.as_str()) } else { is_sooner(before, after, item)? };
+        let change = match rules.entry(&item.repository) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(slot) => slot.insert(RuleChange {
+                old: Rules::read(before, &item.repository)?,
+                new: Rules::read(after, &item.repository)?,
+                is_new: has_new_rules(item.repository.as_str()),
+            }),
+        };
+        let is_new = if item.is_due { change.is_new } else { change.is_sooner(after, item)? };
         deletions.push((is_new, describe(after, item)?, freed));
     }
     if !deletions.iter().all(|(is_new, ..)| *is_new) {
@@ -43,6 +52,10 @@ pub(super) fn add_deletions(
         findings.is_complete &= findings.has_time();
         let earlier: HashSet<_> = earlier.map(|item| describe(after, &item)).collect::<Result<_, _>>()?;
         deletions.retain(|(is_new, deletion, _)| *is_new || !earlier.contains(deletion));
+    }
+    uses::add_deployed(findings, after, prefix, has_new_rules)?;
+    if deletions.is_empty() {
+        return Ok(());
     }
     let manifests = deletions.iter().filter(|(_, deletion, _)| deletion.tag.is_empty());
     findings.freed.extend(manifests.map(|(_, deletion, freed)| (deletion.clone(), *freed)));
@@ -59,34 +72,55 @@ pub(super) fn add_deletions(
     findings.deletions.sort_by_key(|deletion| (!deletion.due, deletion.tag.is_empty()));
     findings.is_complete &= findings.deletions.len() <= ITEMS_MAX;
     findings.deletions.truncate(ITEMS_MAX);
-    uses::add_deployed(findings, after, prefix, has_new_rules)?;
     uses::add_unseen(findings, after)
 }
 
-/// True if a period that could keep the item is shortened or removed. A forecast does not say when an item goes.
-fn is_sooner(before: &View, after: &View, item: &ForecastItem) -> Result<bool, Error> {
-    let periods = |view: &View| -> Result<_, Error> {
-        let rules = view.retention(&item.repository)?.1.retention;
-        let untagged_ms = rules.untagged_ms.filter(|_| item.tag.is_none());
-        Ok([rules.pushed_ms, rules.pulled_ms, untagged_ms, view.unused_limit_ms(&item.repository)?])
-    };
-    Ok(periods(after)?.into_iter().zip(periods(before)?).any(|(new, old)| new < old)
-        || expires_sooner(before, after, item)?)
+/// What decides when the images of one repository are deleted.
+struct Rules {
+    deletion: DeletionRules,
+    unused_ms: Option<u64>,
 }
 
-/// True if the tag, or a tag of the manifest, gets its first expiry age, or a shorter one.
-fn expires_sooner(before: &View, after: &View, item: &ForecastItem) -> Result<bool, Error> {
-    let old = before.deletion_rules(item.repository.as_str())?;
-    let new = after.deletion_rules(item.repository.as_str())?;
-    if old.expiry == new.expiry {
-        return Ok(false);
+impl Rules {
+    fn read(view: &View, repository: &RepositoryName) -> Result<Rules, Error> {
+        Ok(Rules { deletion: view.deletion_rules(repository.as_str())?, unused_ms: view.unused_limit_ms(repository)? })
     }
-    let tags = match &item.tag {
-        Some(tag) => vec![tag.clone()],
-        None => after.tags_of(&item.repository, &item.digest, PAGE_SIZE)?,
-    };
-    let age_ms = |rules: &DeletionRules, tag: &Tag| rules.expiry_age_ms(tag.as_str()).unwrap_or(u64::MAX);
-    Ok(tags.iter().any(|tag| age_ms(&new, tag) < age_ms(&old, tag)))
+
+    fn periods(&self, item: &ForecastItem) -> [Option<u64>; 4] {
+        let rules = &self.deletion.retention.retention;
+        [rules.pushed_ms, rules.pulled_ms, rules.untagged_ms.filter(|_| item.tag.is_none()), self.unused_ms]
+    }
+
+    fn expiry_age_ms(&self, tag: &Tag) -> u64 {
+        self.deletion.expiry_age_ms(tag.as_str()).unwrap_or(u64::MAX)
+    }
+}
+
+struct RuleChange {
+    old: Rules,
+    new: Rules,
+    /// Every deletion that is due counts as caused by the change.
+    is_new: bool,
+}
+
+impl RuleChange {
+    /// True if a period that could keep the item is shortened or removed. A forecast does not say when an item goes.
+    fn is_sooner(&self, after: &View, item: &ForecastItem) -> Result<bool, Error> {
+        let mut periods = self.new.periods(item).into_iter().zip(self.old.periods(item));
+        Ok(periods.any(|(new, old)| new < old) || self.expires_sooner(after, item)?)
+    }
+
+    /// True if the tag, or a tag of the manifest, gets its first expiry age, or a shorter one.
+    fn expires_sooner(&self, after: &View, item: &ForecastItem) -> Result<bool, Error> {
+        if self.old.deletion.expiry == self.new.deletion.expiry {
+            return Ok(false);
+        }
+        let tags = match &item.tag {
+            Some(tag) => vec![tag.clone()],
+            None => after.tags_of(&item.repository, &item.digest, PAGE_SIZE)?,
+        };
+        Ok(tags.iter().any(|tag| self.new.expiry_age_ms(tag) < self.old.expiry_age_ms(tag)))
+    }
 }
 
 fn describe(view: &View, item: &ForecastItem) -> Result<PlannedDeletion, Error> {

@@ -14,6 +14,9 @@ use crate::policies::policy::model::{read, storage_regions, to_command};
 use crate::types::SetPolicyRequest;
 use crate::{Error, Visibility};
 
+/// The settings that delete images.
+const RULES: [Setting; 2] = [Setting::Retention, Setting::Expire];
+
 /// A refusal, and the change that caused it if that is known.
 pub(super) type Refused = (Refusal, Box<SetPolicy>);
 
@@ -41,14 +44,18 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
         (Err(refusal), _) => return Ok(Err((refusal, Box::default()))),
     };
     findings.add_risks(RiskKind::EndsProtection, policy::lost_protections(&old, &new, storage_regions(view)?));
-    findings.add_risks(RiskKind::EndsProtection, team::ended_trash(view, &after, &prefixes)?);
-    for prefix in BTreeSet::from_iter(&prefixes) {
+    let distinct = BTreeSet::from_iter(prefixes.iter().copied());
+    findings.add_risks(RiskKind::EndsProtection, team::ended_trash(view, &after, &distinct)?);
+    for prefix in &distinct {
         findings.add_risks(RiskKind::EndsProtection, team::ended_hold(view, &after, prefix)?);
     }
     findings.warnings.extend(policy::overrides(&old, &new));
-    findings.warnings.extend(team::above_new_ceilings(view, &after, &prefixes)?);
+    findings.warnings.extend(team::above_new_ceilings(view, &after, &distinct)?);
+    let mut named_rules = BTreeSet::new();
     for request in requests {
         let named = PolicySettings::from_request(request);
+        let rules = RULES.into_iter().filter(|setting| named.has(*setting));
+        named_rules.extend(rules.map(|setting| (request.prefix.as_str(), setting.name())));
         findings.warnings.extend(ineffective::in_caches(&after, &request.prefix, &named)?);
         findings.warnings.extend(ineffective::warnings(&after, &request.prefix, &named, &Visibility::all())?);
         findings.warnings.extend(ineffective::under_teams(&after, &request.prefix, &named)?);
@@ -56,11 +63,9 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
     let has_new_rules = |name: &str| {
         let has_new_source = |setting: Setting| {
             let [was, is] = [&old, &new].map(|all| all.source(name, setting));
-            let mut at_source = requests.iter().filter(|request| is == Some(&request.prefix));
-            was != is || at_source.any(|request| PolicySettings::from_request(request).has(setting))
+            was != is || is.is_some_and(|source| named_rules.contains(&(source, setting.name())))
         };
-        [Setting::Retention, Setting::Expire].into_iter().any(has_new_source)
-            || old.resolved(name).differs(&new.resolved(name), &Setting::DELETION)
+        RULES.into_iter().any(has_new_source) || old.resolved(name).differs(&new.resolved(name), &Setting::DELETION)
     };
     let changed: BTreeSet<&str> = old.prefixes_with(&new).filter(|prefix| has_new_rules(prefix)).collect();
     for prefix in outermost(&changed) {
@@ -86,4 +91,30 @@ fn deletion_requests(old: &Policies, new: &Policies) -> Vec<SetPolicyRequest> {
         wanted.replace(prefix, settings);
     }
     policy::plan(old, &wanted)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use policy::RetentionRules;
+
+    use super::*;
+    use crate::policies::policy::tests::with_many_policies;
+
+    #[test]
+    fn preview_of_one_policy_reads_no_rows_of_the_others() {
+        let [few, many] = [10, 110].map(|count| {
+            let (view, rows) = with_many_policies(count);
+            let settings = PolicySettings {
+                durability: Some("all".to_owned()),
+                retention: Some(RetentionRules::parse("last=1").unwrap()),
+                ..PolicySettings::default()
+            };
+            let findings = preview(&view, &[settings.into_request("p0005")]).unwrap().unwrap();
+            assert!(findings.has_forecast && findings.is_complete);
+            rows.load(Ordering::Relaxed)
+        });
+        assert!(many < few + 50, "{few} rows grew to {many}; a single scan would add 100");
+    }
 }

@@ -41,7 +41,7 @@ pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Fin
 /// The images of a removed cache start to count for the quotas above it.
 fn add_exhausted_quotas(findings: &mut Findings, mut after: View, cache: &str) -> Result<(), Error> {
     for prefix in policy::ancestors(cache).skip(1) {
-        while let Some((_, quota)) = after.quotas()?.into_iter().find(|(name, _)| name == prefix) {
+        while let Some(quota) = after.stored_policy(prefix)?.and_then(|stored| stored.quota) {
             if quota_resources(&quota).into_iter().any(|(_, limit, used)| limit.is_some_and(|limit| used >= limit)) {
                 let text = format!(
                     "with the kept images, the quota of {} would be used up and refuse pushes; raise it, or remove the \

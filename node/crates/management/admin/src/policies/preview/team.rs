@@ -1,10 +1,11 @@
 //! Previews a change to the policy of a team.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use policy::{Policies, PolicySettings, RiskKind, Setting, TeamSettings, is_within};
 use state::View;
-use state::rows::PolicyLayer;
+use state::rows::{Policy, PolicyLayer};
 
 use super::scan::{Findings, outermost};
 use super::{images, ineffective};
@@ -79,12 +80,23 @@ fn still_applying(old: &TeamSettings, new: &TeamSettings, after: &View, namespac
     Ok(dropped.filter_map(describe).collect())
 }
 
+/// The team policies at, above and under the prefixes, sorted.
+fn related_teams(view: &View, prefixes: &BTreeSet<&str>) -> Result<Vec<PolicyLayer>, Error> {
+    let mut teams = BTreeMap::new();
+    for prefix in outermost(prefixes) {
+        teams.extend(view.related_team_policies(prefix)?.into_iter().map(|layer| (layer.prefix.clone(), layer)));
+    }
+    Ok(teams.into_values().collect())
+}
+
 /// Names the places where a change by the operators turns off the trash of a team.
-pub(super) fn ended_trash(before: &View, after: &View, prefixes: &[&str]) -> Result<Vec<String>, Error> {
+pub(super) fn ended_trash(before: &View, after: &View, prefixes: &BTreeSet<&str>) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
-    for layer in after.team_policies("")?.iter().filter(|layer| layer.settings.trash_ms > Some(0)) {
+    for layer in related_teams(after, prefixes)?.iter().filter(|layer| layer.settings.trash_ms > Some(0)) {
         let team = layer.prefix.as_str();
-        let below = prefixes.iter().copied().filter(|prefix| *prefix != team && is_within(prefix, team));
+        let start = Policy::start_of_nested(team);
+        let following = prefixes.range::<str, _>((Bound::Included(start.as_str()), Bound::Unbounded));
+        let below = following.copied().take_while(|prefix| prefix.starts_with(&start));
         for name in std::iter::once(team).chain(below) {
             if warnings.len() < WARNINGS_MAX
                 && after.is_trash_forbidden(name)?
@@ -101,14 +113,13 @@ pub(super) fn ended_trash(before: &View, after: &View, prefixes: &[&str]) -> Res
 }
 
 /// Names the team policies that keep more than a change by the operators allows. They stay, so that no image is lost.
-pub(super) fn above_new_ceilings(before: &View, after: &View, prefixes: &[&str]) -> Result<Vec<String>, Error> {
+pub(super) fn above_new_ceilings(before: &View, after: &View, prefixes: &BTreeSet<&str>) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
-    for layer in after.team_policies("")? {
+    for layer in related_teams(after, prefixes)? {
         let name = &layer.prefix;
         let settings = team::to_settings(layer.settings);
         let ceiling = |view: &View| team::exceeded_ceiling(view, name, None, &settings);
         if warnings.len() < WARNINGS_MAX
-            && prefixes.iter().any(|prefix| is_within(name, prefix) || is_within(prefix, name))
             && let Some(reason) = ceiling(after)?
             && ceiling(before)?.as_ref() != Some(&reason)
         {

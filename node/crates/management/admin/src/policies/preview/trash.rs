@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use domain::RepositoryName;
 use state::command::{Command, TrashChange};
 use state::rows::Retention;
+use state::view::forecast::Trial;
 use state::view::{Error, View};
 
 use super::images;
@@ -29,8 +30,13 @@ pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, 
         if (is_single && prefix.is_none()) || !findings.may_continue(true) {
             break;
         }
-        match changed.as_ref().unwrap_or(view).after(&[Command::Trash(change.clone())])? {
-            Ok(after) => changed = Some(after),
+        let commands = [Command::Trash(change.clone())];
+        let trial = changed.as_ref().unwrap_or(view).try_commands(0, &commands, &|| findings.has_time())?;
+        match trial {
+            Ok(Trial { after, is_complete }) => {
+                findings.is_complete &= is_complete;
+                changed = Some(after);
+            }
             Err(refusal) => {
                 let warning = format!("{repository} would still be in the trash: {refusal}");
                 findings.warnings.extend((!is_single).then_some(warning));

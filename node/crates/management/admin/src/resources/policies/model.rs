@@ -98,52 +98,42 @@ pub struct Policy {
     pub etag: Option<String>,
 }
 
-/// The policies that concern one prefix.
-pub(super) struct PolicyRows {
-    pub(super) policies: Policies,
-    /// By the nearest prefix that has a policy.
-    teams: BTreeMap<String, Vec<PolicyLayer>>,
+/// The team policies for which `prefix` is the nearest with a policy of the operators.
+fn teams_of(view: &View, prefix: &str) -> Result<Vec<PolicyLayer>, Error> {
+    let mut teams = Vec::new();
+    for layer in view.related_team_policies(prefix)? {
+        if teams.len() < TEAMS_LISTED_MAX && view.policy_prefix_of(&layer.prefix)? == prefix {
+            teams.push(layer.into());
+        }
+    }
+    Ok(teams)
 }
 
-impl PolicyRows {
-    pub(super) fn read(view: &View, prefix: &str) -> Result<PolicyRows, Error> {
-        let policies = crate::policies::policy::read(view, &[prefix])?;
-        let mut teams = BTreeMap::<String, Vec<PolicyLayer>>::new();
-        for layer in view.team_policies(prefix)? {
-            let nearest = policy::ancestors(&layer.prefix).find(|above| policies.own.contains_key(*above));
-            let listed = teams.entry(nearest.unwrap_or_default().to_owned()).or_default();
-            if listed.len() < TEAMS_LISTED_MAX {
-                listed.push(layer.into());
-            }
-        }
-        Ok(PolicyRows { policies, teams })
+/// `policies` has at least the prefix and its parents.
+pub(super) fn describe(context: &Context, policies: &Policies, prefix: &str) -> Result<Policy, Error> {
+    let unknown =
+        || Error::not_found(format!("`{prefix}` has no policy of its own"), "list the policies to see its parents");
+    let own = policies.own.get(prefix).ok_or_else(unknown)?;
+    let parent = policies.inherited(prefix);
+    let mut settings = own.clone();
+    settings.fill(Setting::COPIED, &parent);
+    if prefix.is_empty() {
+        settings.fill([Setting::Placement, Setting::Retention, Setting::Expire], &parent);
     }
-
-    pub(super) fn describe(&self, context: &Context, prefix: &str) -> Result<Policy, Error> {
-        let unknown =
-            || Error::not_found(format!("`{prefix}` has no policy of its own"), "list the policies to see its parents");
-        let own = self.policies.own.get(prefix).ok_or_else(unknown)?;
-        let parent = self.policies.inherited(prefix);
-        let mut settings = own.clone();
-        settings.fill(Setting::COPIED, &parent);
-        if prefix.is_empty() {
-            settings.fill([Setting::Placement, Setting::Retention, Setting::Expire], &parent);
-        }
-        let quota = context.view().stored_policy(prefix)?.and_then(|stored| stored.quota);
-        Ok(Policy {
-            prefix: prefix.to_owned(),
-            settings,
-            inherited: InheritedValues {
-                durability: parent.durability.filter(|_| own.durability.is_none()),
-                sparse: parent.sparse.filter(|_| own.sparse.is_none()),
-                immutable_tags: parent.immutable_tags.filter(|_| own.immutable_tags.is_none()),
-            },
-            effective: self.policies.effective(prefix),
-            sources: self.policies.sources(prefix),
-            usage: quota.map(|row| PolicyUsage::read(context, prefix, &row)).transpose()?,
-            moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
-            teams: self.teams.get(prefix).cloned().unwrap_or_default(),
-            etag: context.etag(&Resource::Policy(prefix.to_owned()))?,
-        })
-    }
+    let quota = context.view().stored_policy(prefix)?.and_then(|stored| stored.quota);
+    Ok(Policy {
+        prefix: prefix.to_owned(),
+        settings,
+        inherited: InheritedValues {
+            durability: parent.durability.filter(|_| own.durability.is_none()),
+            sparse: parent.sparse.filter(|_| own.sparse.is_none()),
+            immutable_tags: parent.immutable_tags.filter(|_| own.immutable_tags.is_none()),
+        },
+        effective: policies.effective(prefix),
+        sources: policies.sources(prefix),
+        usage: quota.map(|row| PolicyUsage::read(context, prefix, &row)).transpose()?,
+        moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
+        teams: teams_of(context.view(), prefix)?,
+        etag: context.etag(&Resource::Policy(prefix.to_owned()))?,
+    })
 }

@@ -70,7 +70,7 @@ pub(super) fn create(
     Target { digest, name }: Target,
     added: Layers,
 ) -> Result<Plan<SetBlockResponse>, Error> {
-    let own = view.blocks()?.into_iter().find(|(id, _)| *id == (digest, String::new())).map(|(_, block)| block);
+    let own = view.first_block(&digest)?.filter(|((_, import), _)| import.is_empty()).map(|(_, block)| block);
     let contents = view.all_parts(&digest)?;
     let is_stored = contents.is_some();
     let mut contents = contents.unwrap_or_default();
