@@ -1,8 +1,8 @@
 //! Text tables with aligned columns, two spaces apart, and optional colour per cell.
 
 use anstyle::AnsiColor;
-use comfy_table::{CellAlignment, Table, presets};
 use domain::text::escape;
+use unicode_width::UnicodeWidthStr as _;
 
 /// The colour of a piece of text, named by its meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,18 +75,27 @@ pub(crate) fn render(heading: &[&str], rows: impl IntoIterator<Item = Vec<Cell>>
         align_right: rows.first().and_then(|row| row.get(column)).is_some_and(|cell| cell.align_right),
         ..Cell::styled(*title, Style::Dim)
     });
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).force_no_tty();
-    for row in std::iter::once(&heading.collect::<Vec<_>>()).chain(&rows) {
-        table.add_row(row.iter().map(|cell| {
-            let alignment = if cell.align_right { CellAlignment::Right } else { CellAlignment::Left };
-            comfy_table::Cell::new(cell.style.paint(&cell.text, colour)).set_alignment(alignment)
-        }));
+    let heading = Vec::from_iter(heading);
+    let lines = || std::iter::once(&heading).chain(&rows);
+    let mut widths: Vec<usize> = Vec::new();
+    for line in lines() {
+        widths.resize(widths.len().max(line.len()), 1);
+        widths.iter_mut().zip(line).for_each(|(width, cell)| *width = cell.text.width().max(*width));
     }
-    for column in table.column_iter_mut() {
-        column.set_padding((2, 0));
+    let mut table = String::new();
+    for line in lines() {
+        let start = table.len();
+        for (cell, width) in line.iter().zip(&widths) {
+            let padding = width - cell.text.width();
+            let (before, after) = if cell.align_right { (padding, 0) } else { (0, padding) };
+            table.extend(std::iter::repeat_n(' ', 2 + before));
+            table += &cell.style.paint(&cell.text, colour);
+            table.extend(std::iter::repeat_n(' ', after));
+        }
+        table.truncate(start + table[start..].trim_end().len());
+        table.push('\n');
     }
-    table.trim_fmt() + "\n"
+    table
 }
 
 /// Like [`render`], after a blank line. Returns nothing if there are no rows.

@@ -22,22 +22,28 @@ pub fn read_verbatim(source: impl Read, kib_max: u64) -> io::Result<String> {
     if source.take(kib_max * 1024 + 1).read_to_end(&mut bytes)? as u64 > kib_max * 1024 {
         return Err(invalid(format!("the file is larger than the limit of {kib_max} KiB")));
     }
+    // A file can have gigabytes, so valid UTF-8 is not copied. No byte order mark of UTF-16 is valid UTF-8.
+    let bytes = match String::from_utf8(bytes) {
+        Ok(text) => return Ok(text),
+        Err(error) => error.into_bytes(),
+    };
     let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
     if is_malformed {
         let line = 1 + text.split('\u{fffd}').next().unwrap_or_default().matches('\n').count();
         return Err(invalid(format!("line {line} is not valid {}", encoding.name())));
     }
-    let mark = if bytes.starts_with("\u{feff}".as_bytes()) { "\u{feff}" } else { "" };
-    Ok([mark, &text].concat())
+    Ok(text.into_owned())
 }
 
 /// Reads at most `kib_max` KiB of UTF-8, or of UTF-16 with a byte order mark. The mark is removed.
 pub fn read_text(source: impl Read, kib_max: u64) -> io::Result<String> {
-    let text = read_verbatim(source, kib_max)?;
+    let mut text = read_verbatim(source, kib_max)?;
     if text.contains('\0') {
         return Err(invalid("the file contains NUL bytes, so it is not UTF-8 text".to_owned()));
     }
-    Ok(strip_bom(&text).to_owned())
+    let mark_bytes = text.len() - strip_bom(&text).len();
+    text.replace_range(..mark_bytes, "");
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -53,6 +59,14 @@ mod tests {
         for bytes in ["é".as_bytes(), "\u{feff}é".as_bytes(), b"\xff\xfe\xe9\0", b"\xfe\xff\0\xe9"] {
             assert_eq!(read(bytes).as_deref(), Ok("é"));
         }
+    }
+
+    #[test]
+    fn utf8_stays_in_the_buffer_that_it_was_read_into() {
+        let file = "\u{feff}".to_owned() + &"a".repeat(100_000);
+        let text = read_text(file.as_bytes(), 1024).unwrap();
+        assert_eq!(text.len(), 100_000);
+        assert!(text.capacity() >= file.len(), "a copy has no space for the mark");
     }
 
     #[test]
