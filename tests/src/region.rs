@@ -87,7 +87,10 @@ impl Region {
         assert!(self.process.is_none(), "{} is already running", self.name);
         let config = self.directory.join("node.toml");
         let mut variables = variables.to_vec();
-        variables.extend(self.counts_heap.then_some((heap::VARIABLE, "1")));
+        if self.counts_heap {
+            // The bounds on memory are for a node with 1 GiB, whatever this machine has.
+            variables.extend([(heap::VARIABLE, "1"), ("LONGSHORE_RAFT_STATE_CACHE_BYTES", "8MiB")]);
+        }
         self.process = Some(Process::start_with(node, &config, &self.log(), &variables));
     }
 
