@@ -8,6 +8,8 @@
 //! The fuzz targets compile this module as a separate crate, so it may only use the dependencies of `tests/fuzz`.
 
 pub mod artifact;
+pub mod backup_list;
+pub mod backup_object;
 pub mod content_range;
 pub mod countries;
 pub mod deletion_budget;
@@ -15,6 +17,7 @@ pub mod digest;
 pub mod dns_query;
 pub mod entity_tag;
 pub mod event_feed;
+pub mod expiry_rules;
 pub mod hash_state;
 pub mod htpasswd;
 pub mod image_name;
@@ -23,13 +26,17 @@ pub mod layer_stream;
 pub mod layout;
 pub mod manifest;
 pub mod package_query;
+pub mod past_time;
 pub mod path;
+pub mod pem;
 pub mod proxy_protocol;
+pub mod pull_record;
 pub mod purl;
 pub mod query;
 pub mod range;
 pub mod reference;
 pub mod schema1;
+pub mod short_digest;
 pub mod signature;
 pub mod text_file;
 pub mod trivy_analysis;
@@ -45,6 +52,8 @@ pub type Check = fn(&[u8]);
 /// Each fuzz target's name and check. The corpus and the binary have the same name.
 pub const TARGETS: &[(&str, Check)] = &[
     ("artifact", artifact::check),
+    ("backup_list", backup_list::check),
+    ("backup_object", backup_object::check),
     ("content_range", content_range::check),
     ("countries", countries::check),
     ("deletion_budget", deletion_budget::check),
@@ -52,6 +61,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("dns_query", dns_query::check),
     ("entity_tag", entity_tag::check),
     ("event_feed", event_feed::check),
+    ("expiry_rules", expiry_rules::check),
     ("hash_state", hash_state::check),
     ("htpasswd", htpasswd::check),
     ("image_name", image_name::check),
@@ -59,13 +69,17 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("layout", layout::check),
     ("manifest", manifest::check),
     ("package_query", package_query::check),
+    ("past_time", past_time::check),
     ("path", path::check),
+    ("pem", pem::check),
     ("proxy_protocol", proxy_protocol::check),
+    ("pull_record", pull_record::check),
     ("purl", purl::check),
     ("query", query::check),
     ("range", range::check),
     ("reference", reference::check),
     ("schema1", schema1::check),
+    ("short_digest", short_digest::check),
     ("signature", signature::check),
     ("text_file", text_file::check),
     ("trivy_analysis", trivy_analysis::check),

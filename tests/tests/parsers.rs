@@ -412,3 +412,22 @@ fn number_of_children_is_bounded() {
         }
     }
 }
+
+proptest! {
+    #[test]
+    fn typed_values_survive_mutations(mutations in mutations()) {
+        let backup = "longshore-paris-20270115T080000Z-abababababababababababababababab-1-000042.backup";
+        let list = format!("{backup}.{}.1000.grace", "cd".repeat(32));
+        let cases: [(fuzz::Check, &str); 6] = [
+            (fuzz::backup_object::check, backup),
+            (fuzz::backup_object::check, &list),
+            (fuzz::expiry_rules::check, "pr-*=7d,main-?=1h30m"),
+            (fuzz::past_time::check, "2027-01-15T09:00:00+01:00"),
+            (fuzz::pem::check, "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n"),
+            (fuzz::short_digest::check, "sha256:5d41402abc4b"),
+        ];
+        for (check, text) in cases {
+            check(mutate(text, &mutations).as_bytes());
+        }
+    }
+}

@@ -40,6 +40,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
             "state",
             "consensus",
             "backup",
+            "backup-format",
             "events",
             "cluster-cli",
             "tests",

@@ -4,11 +4,11 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use backup_format::layout::{self, UPLOADS};
+use backup_format::name::Series;
 use blobs::{BucketConfig, BucketFolder, FolderEntry, FolderUpload};
 use bytes::Bytes;
 
-use crate::layout::{self, UPLOADS};
-use crate::name::Series;
 use crate::storage::{Content, Listing, OBJECTS_MAX, Object, Storage, Upload, read_only, too_many_objects};
 
 const MARKER_BYTES_MAX: u64 = 4096;

@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::io;
 
+use backup_format::layout::{self, COMPLETE_SUFFIX, Checksum, FOLDERS, LISTS, ListName, PARTIAL_SUFFIX, PIN_SUFFIX};
+use backup_format::list::BlobList;
+use backup_format::name::{BackupName, Series};
 use itertools::Itertools as _;
 
 use crate::destination::{Destination, reason};
-use crate::layout::{self, COMPLETE_SUFFIX, Checksum, FOLDERS, LISTS, ListName, PARTIAL_SUFFIX, PIN_SUFFIX};
-use crate::list::BlobList;
-use crate::name::{BackupName, Series};
 use crate::storage::{Listing, Object};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,13 +4,13 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
+use backup_format::layout::{self, DAMAGED};
+use backup_format::list::{BlobList, BlobRef};
 use boxed::boxed;
 use domain::Digest;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::destination::Destination;
-use crate::layout::{self, DAMAGED};
-use crate::list::{BlobList, BlobRef};
 use crate::reader::Condition;
 use crate::source::Throttle;
 use crate::storage::{PART_BYTES, parts};

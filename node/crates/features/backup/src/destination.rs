@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use backup_format::layout::{self, REPAIRED};
+use backup_format::name::Series;
 use blobs::BucketConfig;
 use domain::Digest;
 use parking_lot::{Mutex, MutexGuard};
@@ -15,8 +17,6 @@ use tokio::sync::Semaphore;
 
 use crate::bucket::Bucket;
 use crate::directory::{Directory, Disks};
-use crate::layout::{self, REPAIRED};
-use crate::name::Series;
 use crate::storage::Storage;
 
 const THREADS_MAX: usize = 32;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
+use backup_format::layout::{self, FOLDERS, UPLOADS};
+use backup_format::name::Series;
 use blobs::Reserve;
 use bytes::Bytes;
 use domain::limits::RESERVE_BYTES_MIN;
 
-use crate::layout::{self, FOLDERS, UPLOADS};
-use crate::name::Series;
 use crate::storage::{Content, Listing, OBJECTS_MAX, Object, Storage, Upload, if_exists, read_only, too_many_objects};
 
 /// The node's own directories, whose disks a backup must not fill.

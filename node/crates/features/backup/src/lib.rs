@@ -1,7 +1,7 @@
 //! Layer 6: scheduled backups of the metadata and the blobs, in a directory or a bucket.
 //!
 //! Every configured node writes its own series of backups, and all of them share the blobs. The objects at the
-//! destination are the only stored state, and none is ever overwritten. `layout` describes them.
+//! destination are the only stored state, and none is ever overwritten. `backup_format::layout` describes them.
 //!
 //! ```text
 //! schedule            the background task
@@ -16,12 +16,10 @@
 //! locks               how readers and writers keep pruning away
 //! catalog             the backups at a destination
 //! snapshot, reader    verified reads of the metadata, and of blobs
-//! list                which blobs a backup needs
+//! list                reads which blobs a backup needs
 //! destination         opens a destination, and runs its blocking calls
 //! directory, bucket   the two kinds of storage
 //! storage             their interface
-//! layout              the names of all objects
-//! name                the name of a backup
 //! ```
 
 mod bucket;
@@ -29,11 +27,9 @@ mod catalog;
 mod check;
 mod destination;
 mod directory;
-mod layout;
 mod list;
 mod locks;
 mod metadata;
-mod name;
 mod plan;
 mod prune;
 mod reader;
@@ -46,12 +42,12 @@ mod status;
 mod storage;
 mod transfer;
 
+pub use backup_format::list::{BlobList, BlobRef};
+pub use backup_format::name::{BackupName, Series};
 pub use catalog::{StoredBackup, newest_first};
 pub use destination::{Destination, Location};
 pub use directory::Disks;
-pub use list::{BlobList, BlobRef};
 pub use locks::Pin;
-pub use name::{BackupName, Series};
 pub use reader::{BlobReader, Condition};
 pub use restore::RestoreSource;
 pub use schedule::start;

@@ -13,12 +13,12 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use backup_format::layout::{self, LOCKS, ListName, RELEASED_SUFFIX};
+use backup_format::name::Series;
 use runtime::clock::{self, Instant};
 
 use crate::catalog::{ListState, StoredBackup};
 use crate::destination::Destination;
-use crate::layout::{self, LOCKS, ListName, RELEASED_SUFFIX};
-use crate::name::Series;
 use crate::storage::Object;
 
 const PIN_LIFETIME_MS: u64 = 24 * 3_600_000;

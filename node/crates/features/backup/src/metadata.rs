@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use backup_format::layout::{self, Checksum, ListName, UPLOADS};
+use backup_format::list::{BlobList, BlobRef};
+use backup_format::name::BackupName;
 use domain::RegionId;
 use state::View;
 
 use crate::destination::{Destination, Location};
-use crate::layout::{self, Checksum, ListName, UPLOADS};
-use crate::list::{BlobList, BlobRef};
-use crate::name::BackupName;
 use crate::source::{Eligibility, Host, Registry};
 use crate::storage::{Content, PART_BYTES, Upload, invalid_data, parts};
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use backup_format::list::BlobList;
+use backup_format::name::{BackupName, Series};
 use domain::Digest;
 
 use crate::catalog::StoredBackup;
-use crate::list::BlobList;
-use crate::name::{BackupName, Series};
 
 /// Each blob is read once in this time, unless that takes more than `SHARES_MAX` backups.
 const CHECK_PERIOD: Duration = Duration::from_hours(30 * 24);
@@ -103,11 +103,11 @@ impl Share {
 
 #[cfg(test)]
 mod tests {
+    use backup_format::layout::ListName;
+    use backup_format::list::BlobRef;
     use domain::{Algorithm, Blake3Root, ClusterId, MemberName};
 
     use super::*;
-    use crate::layout::ListName;
-    use crate::list::BlobRef;
 
     fn paris() -> Series {
         Series { cluster: ClusterId([1; 16]), incarnation: 1, member: MemberName::parse("paris").unwrap() }

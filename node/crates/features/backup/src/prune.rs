@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
+use backup_format::layout::{self, Checksum, LISTS, LOCKS, ListName, PARTIAL_SUFFIX, UPLOADS};
+use backup_format::name::Series;
 use blobs::chunk_count;
 use domain::Digest;
 use futures_util::{StreamExt as _, stream};
@@ -17,9 +19,7 @@ use parking_lot::Mutex;
 use crate::catalog::{Catalog, StoredBackup, is_named_like_backup};
 use crate::check::BLOBS_IN_FLIGHT;
 use crate::destination::{Destination, reason};
-use crate::layout::{self, Checksum, LISTS, LOCKS, ListName, PARTIAL_SUFFIX, UPLOADS};
 use crate::locks::PruneLock;
-use crate::name::Series;
 use crate::reader::Condition;
 use crate::storage::{Object, if_exists};
 

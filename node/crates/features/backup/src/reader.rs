@@ -4,13 +4,13 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use backup_format::layout;
+use backup_format::list::BlobRef;
 use blobs::{ChunkHashes, chunk_count, chunk_hash};
 use bytes::Bytes;
 use domain::limits::HASH_CHUNK_BYTES;
 
 use crate::destination::Destination;
-use crate::layout;
-use crate::list::BlobRef;
 use crate::storage::{PART_BYTES, Storage, invalid_data, parts};
 
 pub(crate) const CHUNK_BYTES: u64 = HASH_CHUNK_BYTES as u64;

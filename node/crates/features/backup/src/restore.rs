@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_format::list::BlobRef;
 use domain::{ByteRange, Digest};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
@@ -16,7 +17,6 @@ use state::rows;
 
 use crate::catalog::StoredBackup;
 use crate::destination::{Destination, Location};
-use crate::list::BlobRef;
 use crate::locks::Pin;
 use crate::reader::{CHUNK_BYTES, Condition};
 

@@ -4,6 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_format::layout::ListName;
+use backup_format::list::BlobList;
+use backup_format::name::{BackupName, Series};
 use consensus::ReadConsistency;
 use domain::limits::backup_grace_ms;
 use futures_util::FutureExt as _;
@@ -13,10 +16,7 @@ use runtime::{Backoff, TaskKind, Tasks, ThreadPool};
 
 use crate::catalog::Catalog;
 use crate::destination::Destination;
-use crate::layout::ListName;
-use crate::list::BlobList;
 use crate::metadata::{self, Written, destination_error, require_eligible};
-use crate::name::{BackupName, Series};
 use crate::plan::History;
 use crate::prune::Pruner;
 use crate::send::{SendError, Sender};

@@ -4,14 +4,14 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use backup_format::layout;
+use backup_format::list::BlobRef;
 use blobs::{ChunkHashes, chunk_count};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::destination::Destination;
-use crate::layout;
-use crate::list::BlobRef;
 use crate::reader::{CHUNK_BYTES, hash_chunks};
 use crate::source::{Source, SourceError, Throttle};
 use crate::storage::{Content, PART_BYTES, Storage, Upload, invalid_data, parts};

@@ -2,10 +2,10 @@
 
 use std::io;
 
+use backup_format::layout::Checksum;
 use tls::ClusterKey;
 
 use crate::destination::Destination;
-use crate::layout::Checksum;
 use crate::storage::{PART_BYTES, invalid_data, parts};
 
 /// Compression leaves these first bytes of a snapshot as they are, after its own header.

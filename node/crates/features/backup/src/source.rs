@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_format::list::BlobRef;
 use bytes::Bytes;
 use domain::ByteRange;
 use futures_util::FutureExt as _;
@@ -11,8 +12,6 @@ use futures_util::future::BoxFuture;
 use runtime::BandwidthLimiter;
 use tls::ClusterKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::list::BlobRef;
 
 /// The memory for the parts that are being sent or checked.
 const MEMORY_KIB_MAX: u32 = 64 * 1024;

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use backup_format::layout::ListName;
+use backup_format::list::{BlobList, BlobRef};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
@@ -16,8 +18,6 @@ use runtime::clock::{self, Instant};
 use crate::catalog::Catalog;
 use crate::check::BLOBS_IN_FLIGHT;
 use crate::destination::Destination;
-use crate::layout::ListName;
-use crate::list::{BlobList, BlobRef};
 use crate::plan::Share;
 use crate::reader::Condition;
 use crate::send::{SendError, Sender};

@@ -42,7 +42,7 @@ impl<'a> Pull<&'a str> {
         Pull { repository, tag, digest, account, address, is_proxy, is_download, revision }
     }
 
-    pub(crate) fn encode(&self, position: Position, output: &mut Vec<u8>) {
+    pub fn encode(&self, position: Position, output: &mut Vec<u8>) {
         output.extend_from_slice(&position.at_ms.to_le_bytes());
         output.extend_from_slice(&position.number.to_le_bytes());
         output.extend_from_slice(&self.revision.0.to_le_bytes());
@@ -59,7 +59,7 @@ impl<'a> Pull<&'a str> {
     }
 
     /// Reads the first pull of `input`, and advances it.
-    pub(crate) fn decode(input: &mut &'a [u8]) -> Option<(Position, Self)> {
+    pub fn decode(input: &mut &'a [u8]) -> Option<(Position, Self)> {
         let position = Position { at_ms: u64::from_le_bytes(take(input)?), number: u16::from_le_bytes(take(input)?) };
         let revision = Revision(u64::from_le_bytes(take(input)?));
         let [flags] = take(input)?;

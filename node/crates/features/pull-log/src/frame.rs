@@ -7,9 +7,9 @@ const CHECKSUM_BYTES: usize = 8;
 
 /// The oldest and the newest Unix time of some pulls. The clock can go back, so those need not be the first and last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Period {
-    pub(crate) oldest_ms: u64,
-    pub(crate) newest_ms: u64,
+pub struct Period {
+    pub oldest_ms: u64,
+    pub newest_ms: u64,
 }
 
 impl Period {
@@ -39,26 +39,26 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
-pub(crate) fn encode(period: Period, pulls: &[u8]) -> Vec<u8> {
+pub fn encode(period: Period, pulls: &[u8]) -> Vec<u8> {
     let payload = lz4_flex::block::compress_prepend_size(pulls);
     let length = (payload.len() as u32).to_le_bytes();
     let body = [&length[..], &period.oldest_ms.to_le_bytes(), &period.newest_ms.to_le_bytes(), &payload].concat();
     [&checksum(&body)[..], &body].concat()
 }
 
-pub(crate) struct Frame<'a> {
-    pub(crate) period: Period,
+pub struct Frame<'a> {
+    pub period: Period,
     payload: &'a [u8],
 }
 
 impl Frame<'_> {
-    pub(crate) fn decompress(&self) -> Option<Vec<u8>> {
+    pub fn decompress(&self) -> Option<Vec<u8>> {
         lz4_flex::block::decompress_size_prepended(self.payload).ok()
     }
 }
 
 /// The intact frames at the start of a file, and the number of their bytes.
-pub(crate) fn split(file: &[u8]) -> (Vec<Frame<'_>>, usize) {
+pub fn split(file: &[u8]) -> (Vec<Frame<'_>>, usize) {
     let mut frames = Vec::new();
     let mut rest = file;
     while let Some((frame, after)) = split_first(rest) {

@@ -12,7 +12,7 @@
 //! ```
 
 mod entry;
-mod frame;
+pub mod frame;
 mod handle;
 mod search;
 mod store;

@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
+use backup_format::layout::{self, ListName};
+use backup_format::list::{BlobList, BlobRef};
+use backup_format::name::{BackupName, Series};
 use blobs::Reserve;
 use bytes::Bytes;
 use domain::{Algorithm, Blake3Root, ClusterId, Digest, MemberName};
@@ -18,10 +21,7 @@ use runtime::clock;
 
 use crate::destination::{Destination, Location};
 use crate::directory::{Directory, Disks};
-use crate::layout::{self, ListName};
-use crate::list::{BlobList, BlobRef};
 use crate::metadata::write_list;
-use crate::name::{BackupName, Series};
 use crate::plan::History;
 use crate::prune::Pruner;
 use crate::send::{SendError, Sender};

@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use backup_format::layout::{self, ListName};
+use backup_format::list::{BlobList, BlobRef};
+use backup_format::name::BackupName;
 use blobs::Reserve;
 
 use super::Fixture;
 use super::fixture::Writer;
-use crate::layout::{self, ListName};
-use crate::list::{BlobList, BlobRef};
-use crate::name::BackupName;
 use crate::prune::Pruner;
 use crate::transfer::Outcome;
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use backup_format::list::BlobList;
 use blobs::Reserve;
 
 use super::Fixture;
-use crate::list::BlobList;
 use crate::reader::Condition;
 use crate::send::SendError;
 use crate::transfer::Outcome;
@@ -46,7 +46,7 @@ async fn later_backup_lists_no_blobs_and_sends_only_new_ones() {
     writer.back_up(2, &[old, new]).await;
     writer.clean_up().await.unwrap();
     let calls = writer.recorder.take_calls(&["list blobs", "put blobs", "put repaired", "delete blobs"]);
-    assert_eq!(calls, [format!("put {}", crate::layout::blob_copy(&new.digest, 0))]);
+    assert_eq!(calls, [format!("put {}", backup_format::layout::blob_copy(&new.digest, 0))]);
 }
 
 #[tokio::test]

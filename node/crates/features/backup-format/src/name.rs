@@ -23,7 +23,7 @@ pub struct BackupName {
 
 impl BackupName {
     /// Accepts only the exact form that `Display` writes.
-    pub(crate) fn parse(text: &str) -> Option<BackupName> {
+    pub fn parse(text: &str) -> Option<BackupName> {
         let fields: Vec<&str> = text.strip_prefix("longshore-")?.strip_suffix(".backup")?.rsplitn(5, '-').collect();
         let [sequence, incarnation, cluster, time, member] = fields[..] else { return None };
         let (year, month, day_and_hour) = (time.get(..4)?, time.get(4..6)?, time.get(6..11)?);

@@ -25,46 +25,46 @@ use domain::{Algorithm, Digest};
 
 use crate::name::{BackupName, Series};
 
-pub(crate) const LISTS: &str = "lists";
-pub(crate) const REPAIRED: &str = "repaired";
-pub(crate) const DAMAGED: &str = "damaged";
-pub(crate) const LOCKS: &str = "locks";
-pub(crate) const UPLOADS: &str = "uploads";
-pub(crate) const FOLDERS: [&str; 6] = [LISTS, "blobs", REPAIRED, DAMAGED, LOCKS, UPLOADS];
+pub const LISTS: &str = "lists";
+pub const REPAIRED: &str = "repaired";
+pub const DAMAGED: &str = "damaged";
+pub const LOCKS: &str = "locks";
+pub const UPLOADS: &str = "uploads";
+pub const FOLDERS: [&str; 6] = [LISTS, "blobs", REPAIRED, DAMAGED, LOCKS, UPLOADS];
 
-pub(crate) const COMPLETE_SUFFIX: &str = ".complete";
-pub(crate) const PIN_SUFFIX: &str = ".pin";
-pub(crate) const GRACE_SUFFIX: &str = ".grace";
-pub(crate) const RELEASED_SUFFIX: &str = ".released";
+pub const COMPLETE_SUFFIX: &str = ".complete";
+pub const PIN_SUFFIX: &str = ".pin";
+pub const GRACE_SUFFIX: &str = ".grace";
+pub const RELEASED_SUFFIX: &str = ".released";
 /// Earlier releases mark an unfinished backup with this.
-pub(crate) const PARTIAL_SUFFIX: &str = ".part";
+pub const PARTIAL_SUFFIX: &str = ".part";
 
-pub(crate) type Checksum = [u8; 32];
+pub type Checksum = [u8; 32];
 
 /// Displays as the path of the list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ListName {
-    pub(crate) backup: BackupName,
-    pub(crate) checksum: Checksum,
+pub struct ListName {
+    pub backup: BackupName,
+    pub checksum: Checksum,
 }
 
 impl ListName {
     /// Splits a name in [`LISTS`] into the list that it concerns, and what follows that.
-    pub(crate) fn split(name: &str) -> Option<(ListName, &str)> {
+    pub fn split(name: &str) -> Option<(ListName, &str)> {
         let (backup, rest) = name.split_at(name.rfind(".backup.")? + ".backup".len());
         let (checksum, suffix) = rest[1..].split_at_checked(2 * size_of::<Checksum>())?;
         Some((ListName { backup: BackupName::parse(backup)?, checksum: decode_hex(checksum)? }, suffix))
     }
 
-    pub(crate) fn complete_mark(&self) -> String {
+    pub fn complete_mark(&self) -> String {
         format!("{self}{COMPLETE_SUFFIX}")
     }
 
-    pub(crate) fn grace_mark(&self, grace_ms: u64) -> String {
+    pub fn grace_mark(&self, grace_ms: u64) -> String {
         format!("{self}.{grace_ms}{GRACE_SUFFIX}")
     }
 
-    pub(crate) fn new_pin(&self) -> String {
+    pub fn new_pin(&self) -> String {
         format!("{self}.{}{PIN_SUFFIX}", random_id())
     }
 }
@@ -76,12 +76,12 @@ impl fmt::Display for ListName {
 }
 
 /// The milliseconds of a grace mark, given what follows the name of its list.
-pub(crate) fn parse_grace(suffix: &str) -> Option<u64> {
+pub fn parse_grace(suffix: &str) -> Option<u64> {
     suffix.strip_prefix('.')?.strip_suffix(GRACE_SUFFIX)?.parse().ok()
 }
 
 /// Copy 0 is the first.
-pub(crate) fn blob_copy(digest: &Digest, copy: u32) -> String {
+pub fn blob_copy(digest: &Digest, copy: u32) -> String {
     let hex = digest.hex();
     match copy {
         0 => format!("blobs/{}/{}/{hex}", digest.algorithm().name(), &hex[..2]),
@@ -89,16 +89,16 @@ pub(crate) fn blob_copy(digest: &Digest, copy: u32) -> String {
     }
 }
 
-pub(crate) fn chunk_hashes(copy: &str) -> String {
+pub fn chunk_hashes(copy: &str) -> String {
     format!("{copy}.hashes")
 }
 
 /// A name in [`REPAIRED`] or [`DAMAGED`].
-pub(crate) fn numbered(folder: &str, digest: &Digest, copy: u32) -> String {
+pub fn numbered(folder: &str, digest: &Digest, copy: u32) -> String {
     format!("{folder}/{}-{}-{copy}", digest.algorithm().name(), digest.hex())
 }
 
-pub(crate) fn parse_numbered(name: &str) -> Option<(Digest, u32)> {
+pub fn parse_numbered(name: &str) -> Option<(Digest, u32)> {
     let (digest, copy) = name.rsplit_once('-')?;
     let (algorithm, hex) = digest.split_once('-')?;
     let digest = Digest::from_raw(Algorithm::parse(algorithm).ok()?, &domain::digest::decode_hex_bytes(hex)?).ok()?;
@@ -106,11 +106,11 @@ pub(crate) fn parse_numbered(name: &str) -> Option<(Digest, u32)> {
 }
 
 /// A name in [`LOCKS`] or [`UPLOADS`]. It has no incarnation, so that a restored node cleans up after the lost one.
-pub(crate) fn new_temporary(folder: &str, writer: &Series) -> String {
+pub fn new_temporary(folder: &str, writer: &Series) -> String {
     format!("{folder}/{}{}", temporary_prefix(writer), random_id())
 }
 
-pub(crate) fn temporary_prefix(writer: &Series) -> String {
+pub fn temporary_prefix(writer: &Series) -> String {
     format!("{}-{}.", writer.cluster, writer.member)
 }
 
