@@ -120,6 +120,18 @@ fn deleted_oversized_and_broken_uploads_stay_within_their_quota() {
     run(9, 4, "uploads,placement");
 }
 
+#[test]
+#[ignore = "runs by area"]
+fn safeguards_and_incidents_touch_only_their_images() {
+    run(1, 6, "safeguards,incidents,placement,trash");
+}
+
+#[test]
+#[ignore = "runs by area"]
+fn scheduled_backup_restores_a_repository_and_the_cluster() {
+    run(1, 10, "backups,trash");
+}
+
 /// Generates a test for each accident, and one that fails if the program has another.
 macro_rules! accidents {
     ($($name:ident),* $(,)?) => {

@@ -11,6 +11,8 @@ use tests::source_registry::{SourceRegistry, referrer};
 use tests::upload::Upload;
 
 pub(crate) const LAYER_BYTES: u64 = 10_000;
+/// Differs from every other size, so that no other kind of image has such a layer.
+const BASE_LAYER_BYTES: u64 = LAYER_BYTES + 1;
 /// More than two checkpoints of 16 MiB.
 pub(crate) const LARGE_LAYER_BYTES: u64 = 36_000_000;
 
@@ -37,6 +39,17 @@ impl Artifact {
     pub(crate) fn on_base_layer(id: u64) -> Rc<Artifact> {
         let layers = [Content::new(0, LAYER_BYTES), Content::new(id, LAYER_BYTES)];
         Artifact::single(format!("image-{id}-on-base"), Image::from_layers(id, &layers), None)
+    }
+
+    /// No other image has its layer, until [`Artifact::derived`] gets the next id.
+    pub(crate) fn base(id: u64) -> Rc<Artifact> {
+        Artifact::single(format!("base-{id}"), Image::from_layers(id, &[Content::new(id, BASE_LAYER_BYTES)]), None)
+    }
+
+    /// Adds a layer to the [`Artifact::base`] with the previous id.
+    pub(crate) fn derived(id: u64) -> Rc<Artifact> {
+        let layers = [Content::new(id - 1, BASE_LAYER_BYTES), Content::new(id, BASE_LAYER_BYTES)];
+        Artifact::single(format!("derived-{id}"), Image::from_layers(id, &layers), None)
     }
 
     pub(crate) fn index(id: u64) -> Rc<Artifact> {

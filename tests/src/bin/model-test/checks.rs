@@ -67,6 +67,18 @@ async fn read(registry: &Registry, path: String) -> Result<Option<HttpResponse>,
     }
 }
 
+/// Fails unless every running member answers a GET of `path` with `status`.
+pub(crate) async fn check_status_everywhere(world: &World, path: &str, status: StatusCode) -> Result<(), String> {
+    for member in world.running() {
+        let request = HttpRequest::new(Method::GET, path).header("accept", format!("{MANIFEST}, {INDEX}"));
+        match world.testbed.cluster.at(member).send(request).await.map(|response| response.status) {
+            Ok(found) if found == status => {}
+            other => return Err(format!("GET {path} at {}: {other:?}", world.name(member))),
+        }
+    }
+    Ok(())
+}
+
 async fn resolve(registry: &Registry, name: &Name) -> Result<Option<String>, String> {
     let response = read(registry, format!("/v2/{}/manifests/{}", name.repository, name.tag)).await?;
     Ok(response.map(|response| response.header("docker-content-digest").to_owned()))

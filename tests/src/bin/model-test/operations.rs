@@ -4,16 +4,19 @@
 //! commands, and tells the model what must or may have changed.
 
 mod accidents;
+mod backups;
 mod disasters;
 mod dns;
 mod gates;
 mod images;
 mod in_use;
+mod incidents;
 mod limits;
 mod nodes;
 mod policy;
 mod promotions;
 mod remote;
+mod safeguards;
 mod scanning;
 mod siblings;
 mod teams;
@@ -129,10 +132,24 @@ const OPERATIONS: &[Operation] = operations! {
     InUse 1 in_use::remove_reporter,
     InUse 1 in_use::block,
     InUse 2 images::delete,
+    Safeguards 2 policy::set_expiry,
+    Safeguards 2 safeguards::expire,
+    Safeguards 2 safeguards::delete_without_consent,
+    Safeguards 2 safeguards::remove_secret,
+    Safeguards 2 safeguards::work_while_node_is_down,
+    Incidents 3 incidents::trace_and_block,
+    Backups 2 backups::restore_repository,
+    Backups 8 backups::restore_cluster,
 };
 
 /// Turns a seed's features on before its first step. Here the number says how often the operation runs.
 const OPENING: &[Operation] = operations! {
+    Safeguards 1 safeguards::expire,
+    Safeguards 1 safeguards::delete_without_consent,
+    Safeguards 1 safeguards::remove_secret,
+    Safeguards 1 safeguards::work_while_node_is_down,
+    Incidents 1 incidents::trace_and_block,
+    Backups 1 backups::restore_repository,
     Uploads 1 uploads::push_and_delete,
     Uploads 1 uploads::exceed_quota,
     Uploads 1 uploads::retry_broken_layer,

@@ -65,6 +65,12 @@ pub(crate) enum Feature {
     Uploads,
     /// Deployed images and blocks.
     InUse,
+    /// Consent, expiry, the removal of a secret, and what is refused while a node is down.
+    Safeguards,
+    /// The record of pulls, derived images, and blocks of layers.
+    Incidents,
+    /// Scheduled backups, which hold the blobs too.
+    Backups,
 }
 
 pub(crate) struct Swarm {
@@ -100,6 +106,9 @@ impl Swarm {
             (Feature::Distance, seed % 19 < 6, 0),
             (Feature::Uploads, seed % 23 < 8, 1),
             (Feature::InUse, seed % 31 < 12, 2),
+            (Feature::Safeguards, seed % 37 < 14, 1),
+            (Feature::Incidents, seed % 41 < 12, 1),
+            (Feature::Backups, seed % 43 < 10, 1),
             (Feature::Dns, seed % 29 < 15, 1),
         ];
         for (feature, is_default, weight) in by_seed {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::registry::RegistryError;
 
-use super::nodes::{boot, pick_expendable};
+use super::nodes::{OPERATOR_WAIT, boot, pick_expendable};
 use super::{disasters, images, promotions};
 use crate::accident::{Accident, Topology};
 use crate::artifact::{Artifact, LAYER_BYTES};
@@ -69,6 +69,16 @@ async fn check_healthy(world: &World) -> Result<(), String> {
     if output.is_ok() { Ok(()) } else { Err(output.text) }
 }
 
+/// Requires a cluster that has lost nothing, and in which a [`Canary`] is accepted, reaches every member, and stays.
+pub(super) async fn require_calm(world: &World) -> Step {
+    let metadata = &world.model.metadata;
+    require(world.running() == world.members() && !world.model.has_had_loss && metadata.cordoned.is_empty())?;
+    let rules = ["quota", "retention", "residency"];
+    require(rules.iter().all(|key| metadata.policies.value(repository(world), key).is_none()))?;
+    require(!world.query("status").await.text.contains("paused"))?;
+    require(poll(OPERATOR_WAIT, async || check_healthy(world).await).await.is_ok())
+}
+
 async fn run(world: &mut World, accident: Accident) -> Step {
     require(world.running() == world.members() && world.serving(repository(world)) == world.members())?;
     require(!accident.needs_disks() || world.testbed.minio.is_none())?;
@@ -117,17 +127,17 @@ fn repository(world: &World) -> &'static str {
 }
 
 /// A new image with a tag of its own, which shows what a node accepts and serves.
-struct Canary {
-    name: Name,
-    artifact: Rc<Artifact>,
+pub(super) struct Canary {
+    pub(super) name: Name,
+    pub(super) artifact: Rc<Artifact>,
 }
 
 impl Canary {
-    fn new(world: &mut World) -> Canary {
+    pub(super) fn new(world: &mut World) -> Canary {
         Canary::build(world, |id| Artifact::image(id, LAYER_BYTES))
     }
 
-    fn build(world: &mut World, build: fn(u64) -> Rc<Artifact>) -> Canary {
+    pub(super) fn build(world: &mut World, build: fn(u64) -> Rc<Artifact>) -> Canary {
         let artifact = world.generate(build);
         let name = Name::new(repository(world), &format!("step{}-{}", world.model.step, artifact.label));
         world.model.uploads.insert((name.repository, artifact.digest().to_owned()));
@@ -136,7 +146,7 @@ impl Canary {
     }
 
     /// Pushes the image, which the cluster then owes.
-    async fn store(self, world: &mut World, member: usize) -> Step<Canary> {
+    pub(super) async fn store(self, world: &mut World, member: usize) -> Step<Canary> {
         let Canary { name, artifact } = &self;
         let push = async || self.push(world, member).await.map_err(|error| format!("{name}: {error:?}"));
         poll(WAIT_TIMEOUT, push).await.map_err(Stop::Inconclusive)?;

@@ -14,7 +14,7 @@ use crate::world::{Archive, Rule, Step, Stop, World, require};
 const DRILL_DURATION: Duration = Duration::from_secs(4);
 
 /// Describes a file that was just written. `None` if a tag changed meanwhile, so that its content is not known.
-async fn describe(world: &mut World, path: String) -> Step<Option<Archive>> {
+pub(super) async fn describe(world: &mut World, path: String) -> Step<Option<Archive>> {
     let digests = |world: &World| {
         let tags = world.model.metadata.tags.iter();
         Vec::from_iter(tags.map(|(name, tagged)| (name.clone(), tagged.artifact.digest().to_owned())))

@@ -12,9 +12,10 @@ pub(super) async fn report(world: &mut World) -> Step {
     let (name, tagged) = pick_tag(world)?;
     // An import can move its tags at any time.
     require(tagged.artifact.subject.is_none() && name.repository != IMPORTED)?;
-    std::fs::write(world.testbed.cluster.directory().join("report"), name.to_string())
-        .expect("the directory is writable");
-    world.testbed.note(format!("echo {name} > report"));
+    // The host does not matter, because pods may pull through a load balancer that the cluster does not know.
+    let line = if world.model.step.is_multiple_of(2) { name.to_string() } else { format!("balancer.test/{name}") };
+    std::fs::write(world.testbed.cluster.directory().join("report"), &line).expect("the directory is writable");
+    world.testbed.note(format!("echo {line} > report"));
     let output = world.command("deployed report prod -f report --json").await?;
     if !output.is_ok() {
         // A rule may have deleted the tag since it was picked.

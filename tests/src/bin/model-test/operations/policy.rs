@@ -16,6 +16,12 @@ pub(super) async fn set_retention(world: &mut World) -> Step {
     set(world, &[("retention", rules)]).await
 }
 
+/// No tag reaches these ages within a run, so the rules must delete nothing.
+pub(super) async fn set_expiry(world: &mut World) -> Step {
+    let rules = world.pick(["v*=7d", "*=30d", "none"])?;
+    set(world, &[("expire", rules)]).await
+}
+
 pub(super) async fn set_quota(world: &mut World) -> Step {
     let bytes = world.pick(["100KB", "400KB", "400KB", "none"])?;
     set(world, &[("quota", bytes)]).await

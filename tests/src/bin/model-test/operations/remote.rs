@@ -68,8 +68,9 @@ async fn add_job(world: &mut World, kind: JobKind, command: &str, deleting_flags
 ///
 /// The model does not know which work waits after a restore has detached that region, or when residency excludes it.
 fn draw_via(world: &mut World) -> Step<Option<&'static str>> {
-    let is_modelled =
-        [Feature::Restores, Feature::Exports, Feature::Residency].iter().all(|feature| !world.swarm.has(*feature));
+    let is_modelled = [Feature::Restores, Feature::Backups, Feature::Exports, Feature::Residency]
+        .iter()
+        .all(|feature| !world.swarm.has(*feature));
     if !is_modelled || !world.swarm.has(Feature::Siblings) || world.one_in(3) {
         return Ok(None);
     }

@@ -17,8 +17,15 @@ const LAYER_BYTES: u64 = 4_000_000;
 /// Other regions keep an interrupted copy from its first checkpoint, at 16 MiB.
 const COPIED_BYTES: u64 = 24_000_000;
 /// These lose or count files, and the model would not know the team's.
-const CONFLICTS: [Feature; 6] =
-    [Feature::Faults, Feature::Restores, Feature::Exports, Feature::Membership, Feature::Siblings, Feature::Accidents];
+const CONFLICTS: [Feature; 7] = [
+    Feature::Faults,
+    Feature::Restores,
+    Feature::Backups,
+    Feature::Exports,
+    Feature::Membership,
+    Feature::Siblings,
+    Feature::Accidents,
+];
 
 fn inconclusive(error: RegistryError) -> Stop {
     Stop::Inconclusive(format!("{error:?}"))
