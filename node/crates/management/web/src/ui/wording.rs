@@ -1,6 +1,7 @@
 //! Rewords the texts of an operation for a form, because they are written for the command line and for a dry run.
 //!
-//! Text in backticks stays as it is: it is the user's input, or a complete command for something that no form can do.
+//! Other text in backticks than the [`COMMANDS`] stays as it is. It is the user's input, or a complete command for
+//! something that no form can do.
 
 use itertools::Itertools as _;
 
@@ -24,6 +25,18 @@ const ADVICE: &[(&str, &str)] = &[
     ("--password-stdin or --password-file", "a password"),
     (", such as --url ", ", such as "),
     ("--requests, --manifest-pushes or --bandwidth, or --unlimited for an exemption", "at least one limit"),
+];
+
+/// The commands that the console has a form for.
+const COMMANDS: &[(&str, &str)] = &[
+    ("gate set", "the form of the gate"),
+    ("import start", "the form of the import"),
+    ("mirror create", "the form of the mirror"),
+    ("namespace create", "the form that creates the namespace"),
+    ("namespace remove", "the form that removes the namespace"),
+    ("policy set", "the form of the policy"),
+    ("upstream create", "the form of the upstream"),
+    ("webhook create", "the form of the webhook"),
 ];
 
 /// Flags without their dashes, and the labels of their fields.
@@ -85,7 +98,27 @@ pub(crate) fn with_field_names(text: &str) -> String {
 
 /// Like [`with_field_names`], and names any other flag as the setting that it stands for.
 pub(crate) fn without_flags(text: &str) -> String {
-    replace_flags(&with_field_names(text), |flag| Some(format!("the setting “{}”", flag.replace('-', " "))))
+    let text = with_field_names(&replace_commands(text));
+    replace_flags(&text, |flag| Some(format!("the setting “{}”", flag.replace('-', " "))))
+}
+
+/// Names the form in place of a command with flags, followed by what to enter there.
+fn replace_commands(text: &str) -> String {
+    // A command after a colon has no backticks, and ends the text.
+    let mut text = match text.split_once(": cluster-cli ") {
+        Some((before, command)) => format!("{before}: `cluster-cli {command}`"),
+        None => text.to_owned(),
+    };
+    for quoted in text.clone().split('`').skip(1).step_by(2) {
+        let Some((command, flags)) = quoted.strip_prefix("cluster-cli ").and_then(|rest| rest.split_once(" --")) else {
+            continue;
+        };
+        let Some((_, form)) = COMMANDS.iter().find(|(name, _)| command.starts_with(name)) else { continue };
+        let settings = flags.split(" --").filter(|flag| !["replace", "yes"].contains(flag)).join(", ");
+        let form = if settings.is_empty() { (*form).to_owned() } else { format!("{form} ({settings})") };
+        text = text.replace(&format!("run `{quoted}`"), &format!("use {form}")).replace(&format!("`{quoted}`"), &form);
+    }
+    text
 }
 
 fn replace_flags(text: &str, replacement: impl Fn(&str) -> Option<String>) -> String {
@@ -122,6 +155,16 @@ mod tests {
             ("invalid --prefix: too long", "invalid “Namespace”: too long"),
             ("more than 5% (--prune-max)", "more than 5% (the setting “prune max”)"),
             ("upstream `hub` already exists; --replace changes it", "upstream `hub` already exists; edit it instead"),
+        ] {
+            assert_eq!(without_flags(text), expected);
+        }
+    }
+
+    #[test]
+    fn commands_with_a_form_become_that_form() {
+        for (text, expected) in [
+            ("run `cluster-cli webhook create --replace`", "use the form of the webhook"),
+            ("see: cluster-cli policy set a --scan on --trash 7d", "see: the form of the policy (scan on, trash 7d)"),
         ] {
             assert_eq!(without_flags(text), expected);
         }
