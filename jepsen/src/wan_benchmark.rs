@@ -66,6 +66,9 @@ pub(crate) struct Options {
     /// How long iperf3 runs. Each layer has as many bytes as it moved
     #[arg(long, value_name = "N", default_value_t = 12)]
     seconds: u64,
+    /// The largest cluster of the section `chain`, from 3 to 12
+    #[arg(long, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u8).range(3..=12))]
+    regions_max: u8,
     /// Draw the section `throughput` as SVG, for the links that differ from the first one only in their loss
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
@@ -98,7 +101,7 @@ pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String
             Section::Latency => latency::measure(host).await?,
             Section::Sharing => sharing::measure(host).await?,
             Section::Chain => {
-                let seconds = chain::measure(host).await?;
+                let seconds = chain::measure(host, options.regions_max.into()).await?;
                 if let Some(file) = &options.plot_regions {
                     write_plot(file, &plot::regions(&chain::compare_with_distribution(host, seconds).await?)?)?;
                 }

@@ -1,6 +1,7 @@
 //! How long one image takes to reach any number of regions, each of which has one uplink.
 
 use futures_util::future::try_join_all;
+use tests::process::cpu_seconds;
 use tokio::time::Instant;
 
 use super::clients::Image;
@@ -33,13 +34,14 @@ const CITY_UPLINK_MBIT: u64 = 50;
 const CITY_LAYER_BYTES: u64 = 48 * MIB;
 
 /// Returns, for each cluster, the seconds until every region has the image with one layer.
-pub(super) async fn measure(host: &Host) -> Result<Vec<f64>, String> {
+pub(super) async fn measure(host: &Host, regions_max: usize) -> Result<Vec<f64>, String> {
     let mut seconds = Vec::new();
     println!(
-        "| Regions | Image | Layers | Uplink | Limit | Push | Every region has it | Copies from the origin | Cores busy |"
+        "| Regions | Image | Layers | Uplink | Limit | Push | Every region has it | Copies from the origin | \
+         Cores busy | CPU time of a node for each GiB |"
     );
-    println!("| --: | --: | --: | --: | --: | --: | --: | --: | --: |");
-    for (count, mbit, mib) in CLUSTERS {
+    println!("| --: | --: | --: | --: | --: | --: | --: | --: | --: | --: |");
+    for (count, mbit, mib) in CLUSTERS.into_iter().take_while(|(count, ..)| *count <= regions_max) {
         let regions = Regions::start(host, count, Path::new(1000, ROUND_TRIP_MS, 0.0)).await?;
         let rate = Path::new(mbit, ROUND_TRIP_MS, 0.0).link().rate;
         regions.testbed.wan.limit_uplink(rate);
@@ -51,21 +53,35 @@ pub(super) async fn measure(host: &Host) -> Result<Vec<f64>, String> {
             let sent = || (1..count).map(|to| regions.testbed.wan.sent_bytes((0, to))).sum::<u64>();
             let before = sent();
             let cpu = CpuTicks::read()?;
+            let node_cpu = mean_cpu_seconds(&regions, count).await;
             let started = Instant::now();
             let push = image.crane_push(&regions.reference(0, "app")).await?;
             try_join_all((1..count).map(|index| regions.await_blobs(index, blobs))).await?;
             let took = started.elapsed();
             seconds.extend((layers.len() == 1).then_some(took.as_secs_f64()));
+            let node_cpu = mean_cpu_seconds(&regions, count).await - node_cpu;
             println!(
-                "| {count} | {mib} MiB | {} | {mbit} Mbit/s | {:.1} s | {push:.1?} | {took:.1?} | {:.2} | {:.0}% |",
+                "| {count} | {mib} MiB | {} | {mbit} Mbit/s | {:.1} s | {push:.1?} | {took:.1?} | {:.2} | \
+                 {:.0}% | {:.1} s |",
                 layers.len(),
                 bytes as f64 / rate as f64,
                 (sent() - before) as f64 / bytes as f64,
-                CpuTicks::read()?.busy_percent_since(cpu)
+                CpuTicks::read()?.busy_percent_since(cpu),
+                node_cpu * 1024.0 / mib as f64
             );
         }
     }
     Ok(seconds)
+}
+
+/// The CPU time of the nodes so far, divided by their number.
+async fn mean_cpu_seconds(regions: &Regions, count: usize) -> f64 {
+    let mut seconds = 0.0;
+    for index in 0..count {
+        let node = regions.member(index).node.lock().await;
+        seconds += node.process.as_ref().map_or(0.0, |process| cpu_seconds(process.id()));
+    }
+    seconds / count as f64
 }
 
 /// Pushes one layer to each city in turn, and shows which hops carried it.

@@ -169,12 +169,8 @@ pub(super) fn print_gaps(rows: &[Row]) {
     let mut gaps = Vec::from_iter(rows.iter().filter_map(|row| Some((row.gap()?, row))));
     gaps.sort_by(|((a, _), _), ((b, _), _)| b.total_cmp(a));
     println!("\n## Features that miss a target\n");
-    println!(
-        "The tenfold input may take {CPU_GROWTH_MAX} × the CPU time, and {TIME_MAX:?} at a distance. {} of {} rows miss \
-         that, the worst first.",
-        gaps.len(),
-        rows.len()
-    );
+    println!("The tenfold input may take {CPU_GROWTH_MAX} × the CPU time, and {TIME_MAX:?} at a distance.");
+    println!("{} of {} rows miss that. The worst come first.", gaps.len(), rows.len());
     print_header(&["Operation", "Interface", "Distance", "Result"]);
     for ((_, figure), row) in gaps {
         println!("| {} | {} | {} | {figure} |", row.operation, row.interface, row.distance);
