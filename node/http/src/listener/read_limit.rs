@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use domain::limits::REQUEST_HEAD_BYTES_MAX;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::parse_errors::ResponseTracker;
@@ -67,14 +67,7 @@ impl<S: AsyncRead + Unpin> ReadLimit<S> {
     fn poll_read_limited(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let is_crowded = self.scheduler.is_crowded() || self.uploads.get() >= CROWDED_UPLOADS_MIN;
         let bytes_max = if is_crowded { CROWDED_READ_BYTES_MAX } else { READ_BYTES_MAX };
-        if buffer.remaining() <= bytes_max {
-            return Pin::new(&mut self.stream).poll_read(cx, buffer);
-        }
-        let mut limited = ReadBuf::new(buffer.initialize_unfilled_to(bytes_max));
-        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut limited))?;
-        let bytes = limited.filled().len();
-        buffer.advance(bytes);
-        Poll::Ready(Ok(()))
+        Pin::new(&mut (&mut self.stream).take(bytes_max as u64)).poll_read(cx, buffer)
     }
 }
 
@@ -106,8 +99,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ReadLimit<S> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncReadExt as _;
-
     use super::*;
     use crate::connection_limit::ConnectionLimiter;
     use crate::listener::receive_buffer::ReceiveBuffer;
