@@ -4,10 +4,12 @@ mod backpressure;
 mod connection;
 mod header_timer;
 mod parse_errors;
+mod peer_socket;
 mod proxy_protocol;
 mod read_limit;
 mod receive_buffer;
 mod socket;
+mod socket_reader;
 mod windows;
 
 use std::collections::VecDeque;
@@ -30,6 +32,7 @@ use super::limits::Limits;
 use super::routes::Routes;
 use super::scheduler::Scheduler;
 use connection::ConnectionHandler;
+pub use peer_socket::PeerSocket;
 use receive_buffer::UploadCount;
 use windows::WindowBudget;
 

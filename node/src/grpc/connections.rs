@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::unistd::Uid;
-use node_http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, TLS_HANDSHAKE_BYTE};
+use node_http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, PeerSocket, TLS_HANDSHAKE_BYTE};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
@@ -288,7 +288,7 @@ async fn handshake<K: Fn() -> Option<PeerServer>>(acceptor: &Acceptor<K>, stream
     }
     if first[0] == TLS_HANDSHAKE_BYTE {
         let server = (acceptor.tls_server)().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
-        let (stream, caller) = server.accept(stream).await?;
+        let (stream, caller) = server.accept(PeerSocket::new(stream)).await?;
         let is_for_transfers = PeerServer::is_for_transfers(&stream);
         let info = ConnectionInfo::new(Transport::Tls, caller, remote);
         let mut connection = acceptor.connections.register(Box::pin(stream), info);

@@ -2,19 +2,19 @@
 //! reading its response.
 
 use std::io::{self, ErrorKind};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, BytesMut};
 use rustix::event::{PollFd, PollFlags, Timespec};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::backpressure::Backpressure;
 use super::receive_buffer::{BURST_BUFFER_BYTES, ReceiveBuffer};
+use super::socket_reader::SocketReader;
 use crate::scheduler::Flow;
 
 /// Limits on the bytes that wait in the kernel until TCP can send them (`TCP_NOTSENT_LOWAT`). Without one, each slow
@@ -23,13 +23,6 @@ const UNSENT_BYTES_MAX: u32 = 512 * 1024;
 const UNSENT_BYTES_CROWDED_MAX: u32 = 64 * 1024;
 /// After this many written bytes, a flush waits until the socket is writable again.
 const CHECK_AFTER_BYTES: usize = 16 * 1024;
-/// rustls asks for at most one record of 16 KiB at a time. Reading ahead saves most of an upload's system calls.
-const READ_AHEAD_BYTES: usize = 128 * 1024;
-/// Larger reads, as with plain HTTP, gain less than the extra copy costs.
-const SMALL_READ_BYTES_MAX: usize = 20 * 1024;
-/// A shorter read is probably a whole request. Allocating a read-ahead buffer for the next one would cost a tenth of a
-/// tag GET.
-const BODY_READ_BYTES_MIN: usize = 4 * 1024;
 
 pub(super) struct ClientSocket {
     stream: TcpStream,
@@ -40,10 +33,7 @@ pub(super) struct ClientSocket {
     unchecked_bytes: usize,
     has_selected_congestion_control: bool,
     receive_buffer: ReceiveBuffer,
-    /// Bytes that were read ahead. Holds no memory while it is empty.
-    unread: BytesMut,
-    /// The length of the last read from the kernel.
-    last_read_bytes: usize,
+    reader: SocketReader,
     backpressure: Arc<Backpressure>,
     flow: Arc<Flow>,
 }
@@ -64,8 +54,7 @@ impl ClientSocket {
             unchecked_bytes: 0,
             has_selected_congestion_control: false,
             receive_buffer,
-            unread: BytesMut::new(),
-            last_read_bytes: 0,
+            reader: SocketReader::default(),
             backpressure,
             flow,
         }
@@ -82,35 +71,6 @@ impl ClientSocket {
     pub(super) async fn peek(&self) -> io::Result<Option<u8>> {
         let mut next = [0];
         Ok((self.stream.peek(&mut next).await? == 1).then_some(next[0]))
-    }
-
-    fn should_read_ahead(&self, wanted_bytes: usize) -> bool {
-        wanted_bytes <= SMALL_READ_BYTES_MAX
-            && self.last_read_bytes >= BODY_READ_BYTES_MIN
-            && self.receive_buffer.may_read_ahead()
-    }
-
-    fn poll_read_buffered(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.unread.is_empty() {
-            let wanted_bytes = buffer.remaining();
-            if !self.should_read_ahead(wanted_bytes) {
-                ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-                self.last_read_bytes = wanted_bytes - buffer.remaining();
-                return Poll::Ready(Ok(()));
-            }
-            // Wait first, so that a poll without data allocates nothing.
-            ready!(self.stream.poll_read_ready(cx))?;
-            let mut unread = BytesMut::with_capacity(READ_AHEAD_BYTES);
-            self.last_read_bytes = ready!(pin!(self.stream.read_buf(&mut unread)).poll(cx))?;
-            self.unread = unread;
-        }
-        let bytes = self.unread.len().min(buffer.remaining());
-        buffer.put_slice(&self.unread[..bytes]);
-        self.unread.advance(bytes);
-        if self.unread.is_empty() {
-            self.unread = BytesMut::new();
-        }
-        Poll::Ready(Ok(()))
     }
 
     /// tokio only knows that the last write succeeded, so this asks the kernel.
@@ -154,7 +114,8 @@ impl ClientSocket {
 impl AsyncRead for ClientSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(self.poll_read_buffered(cx, buffer))?;
+        let ClientSocket { stream, reader, receive_buffer, .. } = &mut *self;
+        ready!(reader.poll_read(stream, receive_buffer.may_read_ahead(), cx, buffer))?;
         let bytes = buffer.filled().len() - before;
         self.flow.record(bytes);
         if self.receive_buffer.record_read(bytes)
@@ -206,11 +167,12 @@ impl AsyncWrite for ClientSocket {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncWriteExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::listener::receive_buffer::UploadCount;
+    use crate::listener::socket_reader::SMALL_READ_BYTES_MAX;
 
     #[tokio::test]
     async fn client_that_stops_reading_times_out() {
@@ -257,12 +219,12 @@ mod tests {
                     break;
                 }
                 received.extend_from_slice(&piece[..bytes]);
-                has_read_ahead |= !socket.unread.is_empty();
+                has_read_ahead |= !socket.reader.unread.is_empty();
             }
         };
         tokio::join!(send, receive);
         assert!(has_read_ahead && received == body);
-        assert_eq!(socket.unread.capacity(), 0);
+        assert_eq!(socket.reader.unread.capacity(), 0);
     }
 
     #[tokio::test]
@@ -275,7 +237,7 @@ mod tests {
         for _ in 0..200 {
             client.write_all(&[7; 1000]).await.expect("sent");
             socket.read_exact(&mut [0; 600]).await.expect("read");
-            assert!(socket.unread.is_empty());
+            assert!(socket.reader.unread.is_empty());
             socket.read_exact(&mut [0; 400]).await.expect("read");
         }
         assert!(socket.receive_buffer.may_read_ahead(), "the requests add up to the size of an upload");
