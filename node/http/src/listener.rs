@@ -8,6 +8,7 @@ mod peer_socket;
 mod proxy_protocol;
 mod read_limit;
 mod receive_buffer;
+mod record_wait;
 mod socket;
 mod socket_reader;
 mod windows;

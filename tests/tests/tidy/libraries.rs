@@ -84,7 +84,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("maxminddb", &["dns"]),
     ("md-5", &["blobs"]),
     ("mimalloc", &["allocator"]),
-    ("nix", &["setup", "node", "test-tools"]),
+    ("nix", &["setup", "node", "node-http", "test-tools"]),
     ("object_store", &["blobs"]),
     ("openraft", &["consensus"]),
     ("opentelemetry", &["runtime", "node"]),

@@ -1,4 +1,4 @@
-//! Reads a TCP socket with few system calls.
+//! Reads a TCP socket with few system calls and wake-ups.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -7,6 +7,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, ReadBuf};
 use tokio::net::TcpStream;
+
+use super::record_wait::RecordWait;
 
 /// rustls asks for at most one record of 16 KiB at a time. Reading ahead saves most of a transfer's system calls.
 const READ_AHEAD_BYTES: usize = 128 * 1024;
@@ -22,11 +24,30 @@ pub(super) struct SocketReader {
     pub(super) unread: BytesMut,
     /// The length of the last read from the kernel.
     last_read_bytes: usize,
+    record_wait: RecordWait,
 }
 
 impl SocketReader {
     /// `stream` must be the same in every call.
     pub(super) fn poll_read(
+        &mut self,
+        stream: &mut TcpStream,
+        may_read_ahead: bool,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.record_wait.poll_end(stream, cx))?;
+        let before = buffer.filled().len();
+        let polled = self.poll_read_buffered(stream, may_read_ahead, cx, buffer);
+        self.record_wait.record_read(&buffer.filled()[before..]);
+        if polled.is_pending() {
+            self.record_wait.begin(stream);
+        }
+        polled
+    }
+
+    /// Is pending only if no bytes that were read ahead remain.
+    fn poll_read_buffered(
         &mut self,
         stream: &mut TcpStream,
         may_read_ahead: bool,
