@@ -18,8 +18,8 @@ pub mod artifact;
 pub mod attachment;
 mod document;
 mod object;
+pub mod parts;
 mod schema1;
-pub mod walk;
 
 use document::{Annotations, BoundedList, Descriptor, Document, SchemaVersion, Text};
 use object::Object;

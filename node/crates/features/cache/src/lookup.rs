@@ -13,6 +13,7 @@ use consensus::{PeerChannels, Reads, Writes};
 use domain::{Digest, RepositoryName};
 use parking_lot::Mutex;
 use runtime::{Tasks, clock};
+use tokio::sync::Semaphore;
 
 use crate::answer::{Answer, Found, Mode, Query};
 use crate::blob::Blobs;
@@ -47,6 +48,8 @@ pub(crate) struct Lookups {
     pub(crate) saved_tags: Arc<SavedTags>,
     /// Images that are being copied from the source of a cut-over.
     copying: Mutex<HashSet<(RepositoryName, Digest)>>,
+    /// Shared by the walks of those images.
+    manifest_slots: Arc<Semaphore>,
 }
 
 impl Lookups {
@@ -62,6 +65,7 @@ impl Lookups {
             saved_tags,
             tasks,
             copying: Mutex::default(),
+            manifest_slots: Arc::new(Semaphore::new(copy::MANIFESTS_MAX)),
         }
     }
 

@@ -35,6 +35,8 @@ pub struct Remote {
     /// Limits the running and waiting lookups of each remote, so that one that hangs cannot block the others.
     pub(crate) lookups: Arc<Semaphore>,
     pub(crate) running_lookups: Semaphore,
+    /// Each download of a manifest for `warm` holds a clone, because the reported budget does not count it yet.
+    pub(crate) warming: Arc<()>,
     /// Set during a cut-over.
     job: Option<ImportJob>,
     names: NameMap,
@@ -190,7 +192,13 @@ impl Source {
 
     /// True if the rest of the source's rate limit should be left to clients.
     pub(crate) fn is_below_reserve(&self) -> bool {
-        let Some(budget) = self.remote.client().ok().and_then(|client| client.budget()) else { return false };
+        self.is_below_reserve_after(0)
+    }
+
+    /// The same, after this many further pulls.
+    pub(crate) fn is_below_reserve_after(&self, pulls: u64) -> bool {
+        let Some(mut budget) = self.remote.client().ok().and_then(|client| client.budget()) else { return false };
+        budget.remaining = budget.remaining.saturating_sub(pulls);
         self.remote.settings.reserve.map_or_else(|| budget.is_below_reserve(), |reserve| budget.remaining <= reserve)
     }
 

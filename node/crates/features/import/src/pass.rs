@@ -30,9 +30,10 @@ use domain::{Reference, RepositoryName};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use runtime::clock;
-use state::View;
+use runtime::{clock, pipeline};
 use state::command::Ingest;
+use state::{SAFE_DEFAULTS_LEVEL, View};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -60,6 +61,8 @@ const SHORT_WAIT_MAX: Duration = Duration::from_secs(20);
 const WAIT_NOTICE: Duration = Duration::from_secs(2);
 /// Each download of a larger blob holds megabytes of buffers, so fewer of them run concurrently.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
+/// Child manifests and referrers that are copied concurrently, for each image that `--concurrency` allows beyond one.
+const MANIFESTS_PER_IMAGE: usize = 4;
 const STORED_TAGS: &str = "whether the registry serves the tags that its storage has. Harbor, and GitLab with a \
      metadata database, do not; for those, verify an import of the registry's URL";
 
@@ -81,6 +84,10 @@ pub(crate) struct Pass {
     mode: Mode,
     tally: Arc<Mutex<Tally>>,
     transfers: blob::Transfers,
+    /// Shared by the walks of all images.
+    manifest_slots: Arc<Semaphore>,
+    /// Shared by all repositories that are being pruned.
+    deletion_slots: Semaphore,
     bandwidth: Arc<Bandwidth>,
     pruning: Mutex<prune::Pruning>,
     safeguards: Safeguards,
@@ -144,7 +151,7 @@ impl Pass {
         tally: Arc<Mutex<Tally>>,
         safeguards: Safeguards,
     ) -> Arc<Pass> {
-        let transfers = blob::Transfers::new(job.settings.options.concurrency());
+        let concurrency = job.settings.options.concurrency();
         let is_remote = source.kind() == SourceKind::Registry;
         let node = if is_remote { services.bandwidth.clone() } else { NodeBandwidth::default() };
         let bandwidth = Arc::new(Bandwidth::new(job.settings.options.schedule(), node));
@@ -159,7 +166,9 @@ impl Pass {
             source,
             mode,
             tally,
-            transfers,
+            transfers: blob::Transfers::new(concurrency),
+            manifest_slots: Arc::new(Semaphore::new((concurrency - 1) * MANIFESTS_PER_IMAGE)),
+            deletion_slots: Semaphore::new(pipeline::DEPTH),
             bandwidth,
             pruning: Mutex::default(),
             safeguards,
@@ -202,6 +211,8 @@ impl Pass {
     async fn visit_all(self: &Arc<Self>, listed: &mut [ListedRepository]) -> Result<(), Failure> {
         let checkpoint = self.tally.lock().checkpoint.clone();
         let mut running = RunningImages::default();
+        // Retention ranks the tags of `--restore` by the order of their puts, and other imported tags by their dates.
+        let is_ordered = self.job.settings.options.restore || self.services.reads.format_level() < SAFE_DEFAULTS_LEVEL;
         self.tally.lock().counts.images_done = 0;
         for (preceding, listed) in (0..).zip(listed) {
             if checkpoint.as_ref().is_some_and(|checkpoint| listed.source.as_str() < checkpoint.repository.as_str()) {
@@ -218,9 +229,8 @@ impl Pass {
                 }
                 self.await_images(&mut running, self.job.settings.options.concurrency() - 1).await?;
                 running.positions.insert(position, preceding);
-                // Retention ranks restored tags by the order of their puts, so tags with known times take turns.
                 let done = CancellationToken::new();
-                let turn = entry.modified_ms.and_then(|_| previous.replace(done.clone()));
+                let turn = entry.modified_ms.filter(|_| is_ordered).and_then(|_| previous.replace(done.clone()));
                 running.tasks.spawn(self.clone().run_image(repository.clone(), entry, turn, done));
             }
         }

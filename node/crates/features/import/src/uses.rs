@@ -7,7 +7,7 @@ use std::time::Duration;
 use consensus::Origin;
 use domain::RepositoryName;
 use domain::site::{UseReply, UseReport, fingerprint};
-use runtime::{Backoff, clock};
+use runtime::{Backoff, clock, pipeline};
 use state::command::{Command, GateChange};
 use state::rows::Block;
 use state::view::{Error, View};
@@ -116,6 +116,8 @@ async fn copy_blocks(
 ) -> Result<(), BoxError> {
     let stored = services.scan(View::blocks).await?.into_iter();
     let copies = stored.filter(|((_, import), _)| *import == job.row.name).map(|((digest, _), block)| (digest, block));
+    let mut additions = Vec::new();
+    let mut removals = Vec::new();
     for mut change in blocks::changes(&job.row.name, copies.collect(), source, has_details)? {
         // The source may know only the digest of an image that is stored here.
         if has_details && let GateChange::SetBlock { digest, reason: Some(_), parts, details, .. } = &mut change {
@@ -125,8 +127,13 @@ async fn copy_blocks(
             parts.truncate(Block::DIGESTS_MAX);
             details.blobs.extend(stored.blobs);
         }
-        services.writes.propose(Origin::system(), Command::Gate(change)).await?;
+        let is_removal = matches!(change, GateChange::SetBlock { reason: None, .. });
+        let proposals = if is_removal { &mut removals } else { &mut additions };
+        proposals.push(services.writes.propose(Origin::system(), Command::Gate(change)));
     }
+    // A new block may replace one that is lifted, and the image must not be served in between.
+    pipeline::try_run_all(additions).await?;
+    pipeline::try_run_all(removals).await?;
     Ok(())
 }
 

@@ -6,14 +6,16 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::Origin;
 use domain::manifest::Child;
-use domain::manifest::walk::{Limits, Parts, Visit, Walk};
+use domain::manifest::parts::Parts;
 use domain::text::escape;
 use domain::{Digest, Reference, RepositoryName};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use proto::admin::{WarmUpstreamRequest, WarmUpstreamResponse};
 use registry::manifest::StoredManifest;
 use registry::{ReadFault, ReadOptions};
-use remotes::OperationError;
+use remotes::{OperationError, TransferSlots};
+use runtime::pipeline;
 use state::outcome::BlockDenial;
 use upstream::ErrorKind;
 
@@ -27,14 +29,23 @@ use crate::platform::{self, Platform};
 use crate::source::Source;
 
 const MANIFESTS_MAX: usize = 1000;
-const LIMITS: Limits = Limits { depth: MANIFESTS_MAX, manifests: MANIFESTS_MAX };
 const BLOBS_MAX: usize = 10_000;
 const PLATFORMS_MAX: usize = 64;
-const DOWNLOADS_MAX: usize = 4;
+/// Leaves a quarter of an upstream's downloads to clients.
+const FAST: Concurrency = Concurrency { manifests: 96, small_blobs: 96 };
+/// For an upstream that has refused that many requests.
+const CAUTIOUS: Concurrency = Concurrency { manifests: 1, small_blobs: LARGE_BLOBS_MAX };
+const LARGE_BLOBS_MAX: u32 = 4;
 /// How often one manifest or blob waits for a rate limit.
 const RATE_LIMIT_WAITS_MAX: usize = 5;
 /// Shorter than the CLI's deadline.
 const WARM_TIMEOUT: Duration = Duration::from_mins(55);
+
+#[derive(Clone, Copy)]
+struct Concurrency {
+    manifests: usize,
+    small_blobs: u32,
+}
 
 /// What the manifests read so far refer to.
 #[derive(Default)]
@@ -42,8 +53,8 @@ struct Plan {
     wanted: Vec<Platform>,
     offered: Vec<Platform>,
     manifests: HashSet<Digest>,
-    /// True for a foreign layer, which the upstream need not hold.
-    blobs: BTreeMap<Digest, bool>,
+    /// A blob is external only if no manifest needs the upstream to hold it.
+    blobs: BTreeMap<Digest, Child>,
     bytes: u64,
 }
 
@@ -69,7 +80,8 @@ impl Plan {
         attestations.retain(|(_, subject)| self.manifests.contains(subject));
         self.manifests.extend(attestations.into_iter().map(|(attestation, _)| attestation));
         for child in blobs {
-            *self.blobs.entry(child.digest).or_insert(true) &= child.is_external;
+            let is_external = child.is_external;
+            self.blobs.entry(child.digest).or_insert(child).is_external &= is_external;
         }
         self.bytes += manifest.size;
         // An image that is too large is refused before its children cost any pulls.
@@ -140,23 +152,32 @@ impl Handle {
         wanted: Vec<Platform>,
     ) -> Result<WarmUpstreamResponse, OperationError> {
         let root = self.warm_manifest(source, reference).await?;
+        match Box::pin(self.warm_parts(source, root.clone(), wanted.clone(), FAST)).await {
+            // What has arrived is stored, so the second attempt fetches only the rest.
+            Err(OperationError::Remote(error))
+                if matches!(error.kind, ErrorKind::RateLimited | ErrorKind::Unavailable) =>
+            {
+                Box::pin(self.warm_parts(source, root, wanted, CAUTIOUS)).await
+            }
+            result => result,
+        }
+    }
+
+    async fn warm_parts(
+        &self,
+        source: &Source,
+        root: StoredManifest,
+        wanted: Vec<Platform>,
+        concurrency: Concurrency,
+    ) -> Result<WarmUpstreamResponse, OperationError> {
         let digest = root.digest;
         let mut plan = Plan { wanted, manifests: [digest].into(), ..Plan::default() };
-        let mut walk = Walk::new(LIMITS);
-        walk.open(digest, plan.add(root).await?);
-        while let Some(visit) = walk.advance() {
-            match visit.map_err(invalid_image)? {
-                Visit::Child(child) => {
-                    let manifest = self.warm_manifest(source, Reference::Digest(child.digest)).await?;
-                    walk.open(child.digest, plan.add(manifest).await?);
-                }
-                Visit::Finished(digest) => walk.mark_complete(digest),
-            }
-        }
+        self.warm_children(source, root, &mut plan, concurrency.manifests).await?;
         let platforms = plan.platforms()?;
         let listed = plan.blobs.len() as u64;
-        let downloads = stream::iter(plan.blobs).map(|(digest, is_foreign)| self.warm_blob(source, digest, is_foreign));
-        let mut downloads = downloads.buffer_unordered(DOWNLOADS_MAX);
+        let slots = TransferSlots::new(concurrency.small_blobs, LARGE_BLOBS_MAX);
+        let downloads = stream::iter(plan.blobs.into_values()).map(|blob| self.warm_blob_in_turn(source, &slots, blob));
+        let mut downloads = downloads.buffer_unordered(concurrency.small_blobs as usize);
         let mut blobs = 0;
         while let Some(size) = downloads.next().await {
             if let Some(size) = size? {
@@ -172,6 +193,42 @@ impl Handle {
             blobs,
             bytes: plan.bytes,
             absent_foreign_layers: listed - blobs,
+        })
+    }
+
+    /// Stores the selected manifests under `root`. A cache accepts an index before its children.
+    async fn warm_children(
+        &self,
+        source: &Source,
+        root: StoredManifest,
+        plan: &mut Plan,
+        concurrency: usize,
+    ) -> Result<(), OperationError> {
+        let mut seen = HashSet::from([root.digest]);
+        let mut pending = plan.add(root).await?;
+        while !pending.is_empty() {
+            let mut fetches = Vec::new();
+            for child in pending.drain(..pending.len().min(concurrency)) {
+                if seen.insert(child.digest) {
+                    fetches.push(Box::pin(self.warm_manifest(source, Reference::Digest(child.digest))));
+                }
+            }
+            for manifest in pipeline::try_run_all(fetches).await? {
+                pending.extend(plan.add(manifest).await?);
+            }
+        }
+        Ok(())
+    }
+
+    fn warm_blob_in_turn<'a>(
+        &'a self,
+        source: &'a Source,
+        slots: &'a TransferSlots,
+        blob: Child,
+    ) -> BoxFuture<'a, Result<Option<u64>, OperationError>> {
+        Box::pin(async move {
+            let _slot = slots.acquire(blob.size).await;
+            self.warm_blob(source, blob.digest, blob.is_external).await
         })
     }
 

@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use domain::manifest::walk::{Limits, Parts, Visit, Walk};
+use domain::manifest::parts::Parts;
 use domain::manifest::{self, Child};
 use domain::{Digest, Reference, RepositoryName, Tag};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use registry::Condition;
-use runtime::TaskKind;
+use remotes::TransferSlots;
+use remotes::walk::{Limits, Walk};
+use runtime::{TaskKind, pipeline};
 use state::View;
 use tokio::time::timeout;
 
@@ -26,8 +29,11 @@ use crate::source::Source;
 const LIMITS: Limits = Limits { depth: 8, manifests: usize::MAX };
 /// Background copies on one node. The import's next pass copies the images beyond this limit.
 const COPIES_MAX: usize = 16;
+/// Child manifests that all images copy concurrently.
+pub(super) const MANIFESTS_MAX: usize = 64;
 /// Concurrent downloads for one image.
-const BLOBS_MAX: usize = 4;
+const SMALL_BLOBS_MAX: u32 = 32;
+const LARGE_BLOBS_MAX: u32 = 4;
 const COPY_TIMEOUT: Duration = Duration::from_hours(1);
 /// How long a pull waits for the copy before it gets the source's manifest.
 const PULL_WAIT: Duration = Duration::from_millis(500);
@@ -44,11 +50,15 @@ pub(crate) async fn parse_parts(body: Bytes, media_type: Option<String>) -> Resu
     runtime::spawn_blocking(move || Parts::classify(children, &body)).await.map_err(Failure::other)
 }
 
-/// A manifest whose children are being copied.
-struct OpenManifest {
-    /// `None` for the root, which the caller stores.
-    content: Option<Content>,
-    is_complete: bool,
+/// False if the source lacks a part, or it was deleted here.
+type Outcome = Result<bool, Failure>;
+
+/// The copy of one image's parts. The children of an index are copied concurrently.
+struct ImageCopy {
+    lookups: Arc<Lookups>,
+    source: Source,
+    walk: Walk<Outcome>,
+    blob_slots: TransferSlots,
 }
 
 impl Lookups {
@@ -112,78 +122,84 @@ impl Lookups {
         parse_parts(content.body.clone(), Some(content.media_type.clone())).await.map(Some)
     }
 
-    async fn copy_children(self: &Arc<Self>, source: &Source, parts: Parts) -> Result<bool, Failure> {
-        let mut walk = Walk::new(LIMITS);
-        self.open_manifest(&mut walk, source, None, parts).await?;
-        loop {
-            let is_copied = match walk.advance().expect("the root is still open").map_err(Failure::other)? {
-                Visit::Child(child) => self.open_child(&mut walk, source, child).await?,
-                Visit::Finished(OpenManifest { content: None, is_complete }) => return Ok(is_complete),
-                Visit::Finished(OpenManifest { is_complete: false, .. }) => false,
-                Visit::Finished(OpenManifest { content: Some(content), .. }) => {
-                    self.put(source, &content, None).await.map_err(Failure::other)?;
-                    walk.mark_complete(content.digest);
-                    true
-                }
+    async fn copy_children(self: &Arc<Self>, source: &Source, parts: Parts) -> Outcome {
+        let image = ImageCopy {
+            lookups: self.clone(),
+            source: source.clone(),
+            walk: Walk::new(LIMITS, self.manifest_slots.clone()),
+            blob_slots: TransferSlots::new(SMALL_BLOBS_MAX, LARGE_BLOBS_MAX),
+        };
+        image.copy_parts(parts, 0).await
+    }
+}
+
+impl ImageCopy {
+    /// Copies what is missing of a manifest that has `depth` indexes above it.
+    fn copy_parts(&self, parts: Parts, depth: usize) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let view = self.lookups.reads.local_view()?;
+            let repository = self.source.repository.clone();
+            let select = move || -> Result<_, Failure> {
+                Ok((missing(&view, &repository, parts.manifests)?, missing(&view, &repository, parts.blobs)?))
             };
-            walk.current().expect("the root is still open").is_complete &= is_copied;
-        }
-    }
-
-    /// Copies a manifest's missing blobs, and gives its missing child manifests to the walk.
-    async fn open_manifest(
-        &self,
-        walk: &mut Walk<OpenManifest>,
-        source: &Source,
-        content: Option<Content>,
-        parts: Parts,
-    ) -> Result<(), Failure> {
-        let view = self.reads.local_view()?;
-        let repository = source.repository.clone();
-        let select = move || -> Result<_, Failure> {
-            Ok((missing(&view, &repository, parts.manifests)?, missing(&view, &repository, parts.blobs)?))
-        };
-        let (mut manifests, blobs) = runtime::spawn_blocking(select).await.map_err(Failure::other)??;
-        let copies =
-            stream::iter(blobs).map(|child| async move { (self.copy_blob(source, child.digest).await, child) });
-        let mut copies = copies.buffer_unordered(BLOBS_MAX);
-        let mut is_complete = true;
-        while let Some((is_copied, child)) = copies.next().await {
-            match is_copied {
-                // The media type of an index entry may be wrong.
-                Ok(false) | Err(_) if child.may_be_manifest => manifests.push(child),
-                // A foreign layer is copied only if the source itself holds it.
-                Ok(false) if child.is_external => {}
-                result => is_complete &= result?,
+            let (mut manifests, blobs) = runtime::spawn_blocking(select).await.map_err(Failure::other)??;
+            let copies = stream::iter(blobs).map(|child| async move { (self.copy_blob(child.clone()).await, child) });
+            let mut copies = copies.buffer_unordered(SMALL_BLOBS_MAX as usize);
+            let mut is_complete = true;
+            while let Some((is_copied, child)) = copies.next().await {
+                match is_copied {
+                    // The media type of an index entry may be wrong.
+                    Ok(false) | Err(_) if child.may_be_manifest => manifests.push(child),
+                    // A foreign layer is copied only if the source itself holds it.
+                    Ok(false) if child.is_external => {}
+                    result => is_complete &= result?,
+                }
             }
-        }
-        walk.open(OpenManifest { content, is_complete }, manifests);
-        Ok(())
+            let mut visits = Vec::new();
+            for child in manifests {
+                visits.push(self.visit_child(child, depth + 1));
+            }
+            let are_copied = pipeline::try_run_all(visits).await?;
+            Ok(is_complete && !are_copied.contains(&false))
+        })
     }
 
-    /// Returns false if the source lacks the child, or it was deleted here.
-    async fn open_child(
-        self: &Arc<Self>,
-        walk: &mut Walk<OpenManifest>,
-        source: &Source,
-        child: Child,
-    ) -> Result<bool, Failure> {
-        let content = match self.body(source, child.digest, Mode::Cached).await {
-            Ok(Some(content)) => content,
-            // The entry may be a blob. Some registries fail on reading one as a manifest.
-            Ok(None) => return self.copy_blob(source, child.digest).await,
-            Err(failure) => return self.blobs.ensure(source, child.digest).await.map(|_| true).or(Err(failure)),
-        };
-        let Some(parts) = self.parts_to_copy(source, &content).await? else { return Ok(false) };
-        self.open_manifest(walk, source, Some(content), parts).await.map(|()| true)
+    fn visit_child(&self, child: Child, depth: usize) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let digest = child.digest;
+            // An index has thousands of these futures, so the large one is allocated only in its turn.
+            let work = async move { self.copy_child(child, depth).await };
+            self.walk.visit(digest, depth, work).await.map_err(Failure::other)?
+        })
     }
 
-    async fn copy_blob(&self, source: &Source, digest: Digest) -> Result<bool, Failure> {
-        match self.blobs.ensure(source, digest).await {
-            Ok(_) => Ok(true),
-            Err(blob::Error::NotFound) => Ok(false),
-            Err(error) => Err(Failure::other(error)),
-        }
+    fn copy_child(&self, child: Child, depth: usize) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let ImageCopy { lookups, source, .. } = self;
+            let content = match lookups.body(source, child.digest, Mode::Cached).await {
+                Ok(Some(content)) => content,
+                // The entry may be a blob. Some registries fail on reading one as a manifest.
+                Ok(None) => return self.copy_blob(child).await,
+                Err(failure) => return if self.copy_blob(child).await == Ok(true) { Ok(true) } else { Err(failure) },
+            };
+            let Some(parts) = lookups.parts_to_copy(source, &content).await? else { return Ok(false) };
+            let is_complete = self.copy_parts(parts, depth).await?;
+            if is_complete {
+                lookups.put(source, &content, None).await.map_err(Failure::other)?;
+            }
+            Ok(is_complete)
+        })
+    }
+
+    fn copy_blob(&self, child: Child) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let _slot = self.blob_slots.acquire(child.size).await;
+            match self.lookups.blobs.ensure(&self.source, child.digest).await {
+                Ok(_) => Ok(true),
+                Err(blob::Error::NotFound) => Ok(false),
+                Err(error) => Err(Failure::other(error)),
+            }
+        })
     }
 }
 

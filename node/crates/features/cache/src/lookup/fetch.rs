@@ -170,9 +170,8 @@ impl Lookups {
         digest: Digest,
         mode: Mode,
     ) -> Result<Option<Content>, Failure> {
-        if mode == Mode::Warm && !self.is_stored(source, &digest)? {
-            check_reserve(source, digest).await?;
-        }
+        let is_warming = mode == Mode::Warm && !self.is_stored(source, &digest)?;
+        let _pull = if is_warming { Some(claim_pull(source, digest).await?) } else { None };
         let query = Query::Body(digest);
         // A push during a cut-over arrives at any node, not only at the coordinator.
         let answer = if source.is_fallback() {
@@ -337,13 +336,17 @@ async fn validate(source: &Source, manifest: upstream::Manifest) -> Result<Conte
     Ok(Content { digest: manifest.digest, media_type: parsed.media_type, body: manifest.body })
 }
 
-/// Fails if a download would use the part of the rate limit that is reserved for clients.
-async fn check_reserve(source: &Source, digest: Digest) -> Result<(), Failure> {
+/// Fails if a download would use the part of the rate limit that is reserved for clients. The download counts
+/// against the limit while the result is held.
+async fn claim_pull(source: &Source, digest: Digest) -> Result<Arc<()>, Failure> {
     let client = source.client()?;
     let reference = Reference::Digest(digest);
     Box::pin(client.refresh_budget(&source.remote_name, &reference)).await;
-    if !source.is_below_reserve() {
-        return Ok(());
+    let pull = source.remote.warming.clone();
+    // Neither the remote's own reference nor this one is another pull.
+    let others = Arc::strong_count(&pull) as u64 - 2;
+    if !source.is_below_reserve_after(others) {
+        return Ok(pull);
     }
     let message = format!(
         "the rest of the rate limit of {} is reserved for pulls; retry later, or lower its --reserve",

@@ -161,6 +161,7 @@ impl Sources {
             health: Mutex::default(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             running_lookups: Semaphore::new(RUNNING_LOOKUPS_MAX),
+            warming: Arc::default(),
             job: None,
             tags: NameMap::default(),
             repositories: BTreeSet::new(),

@@ -4,14 +4,14 @@
 //! source has proved that it has the bytes, and confirms that they belong to the repository.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use domain::manifest::{Child, UNKNOWN_SIZE};
 use domain::{Digest, RepositoryName};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, Semaphore};
+use remotes::KeyedLocks;
+use tokio::sync::Semaphore;
 
 use super::listing::Repository;
 use super::{Mode, Pass, SMALL_BYTES_MAX, Step};
@@ -28,7 +28,7 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 type LockKey = (Digest, Option<RepositoryName>);
 
 pub(super) struct Transfers {
-    locks: Mutex<HashMap<LockKey, Weak<tokio::sync::Mutex<()>>>>,
+    locks: KeyedLocks<LockKey>,
     small: Semaphore,
     large: Semaphore,
     /// Keeps a corrupt base layer from being downloaded for every image. The key includes the declared size.
@@ -40,21 +40,11 @@ pub(super) struct Transfers {
 impl Transfers {
     pub(super) fn new(concurrency: usize) -> Self {
         let (small, large) = (Semaphore::new(concurrency), Semaphore::new(concurrency.div_ceil(SMALL_PER_LARGE)));
-        Transfers { locks: Mutex::default(), small, large, broken: Mutex::default(), planned: Mutex::default() }
+        Transfers { locks: KeyedLocks::default(), small, large, broken: Mutex::default(), planned: Mutex::default() }
     }
 
     pub(super) fn slots(&self, size: u64) -> &Semaphore {
         if size <= SMALL_BYTES_MAX { &self.small } else { &self.large }
-    }
-
-    fn lock(&self, key: LockKey) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
-        let mut locks = self.locks.lock();
-        if locks.len() == locks.capacity() {
-            locks.retain(|_, lock| lock.strong_count() > 0);
-        }
-        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(key, Arc::downgrade(&lock));
-        lock.lock_owned()
     }
 }
 
@@ -122,7 +112,7 @@ impl Pass {
 
     /// Stores the bytes of a known blob that has no replica. Returns false if the source lacks them too.
     pub(super) async fn refill_blob(&self, repository: &Repository, digest: Digest) -> Result<bool, Failure> {
-        let _only_download = self.transfers.lock((digest, None)).await;
+        let _only_download = self.transfers.locks.lock((digest, None)).await;
         let Some(blob) = self.view()?.blob(&digest)? else { return Ok(true) };
         if !self.view()?.holders(&digest)?.is_empty() {
             return Ok(true);
@@ -148,7 +138,7 @@ impl Pass {
     }
 
     async fn copy_blob(&self, repository: &Repository, child: &Child) -> Result<bool, Failure> {
-        let _in_repository = self.transfers.lock((child.digest, Some(repository.target.clone()))).await;
+        let _in_repository = self.transfers.locks.lock((child.digest, Some(repository.target.clone()))).await;
         if self.has_intact_blob(repository, child.digest).await? {
             return Ok(true);
         }
@@ -168,7 +158,7 @@ impl Pass {
     }
 
     async fn reuse_or_download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
-        let only_download = self.transfers.lock((child.digest, None)).await;
+        let only_download = self.transfers.locks.lock((child.digest, None)).await;
         if self.may_reuse(repository, &child.digest).await? {
             drop(only_download);
             if self.is_confirmed(repository, &child.digest).await?

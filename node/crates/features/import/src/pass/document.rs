@@ -1,7 +1,7 @@
 //! A verified and parsed manifest.
 
 use bytes::Bytes;
-use domain::manifest::walk::Parts;
+use domain::manifest::parts::Parts;
 use domain::manifest::{self, Child};
 use domain::media_type::{DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED, OCI_INDEX, OCI_MANIFEST};
 use domain::{Digest, Reference, RepositoryName};

@@ -1,15 +1,22 @@
 //! Copies or checks one image: its blobs, child manifests, manifest, referrers and tag, in that order.
+//!
+//! The children of an index are copied concurrently, and so are the referrers.
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use domain::manifest::walk::{LimitExceeded, Limits, Visit, Walk};
+use domain::manifest::Child;
 use domain::media_type::is_schema1;
 use domain::reference::is_referrers_list;
 use domain::text::escape;
 use domain::{Digest, Reference, Tag};
 use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use registry::{Condition, ingest};
+use remotes::TransferSlots;
+use remotes::walk::{LimitExceeded, Limits, Walk};
+use runtime::pipeline;
 use state::outcome::RemoteRefusal;
 use state::rows::{ImageParts, TagOwnership, TagRow};
 use tokio_util::sync::CancellationToken;
@@ -23,8 +30,9 @@ use crate::tally::ProblemKind;
 
 /// Referrers count as manifests of their image.
 const LIMITS: Limits = Limits { depth: 8, manifests: 10_000 };
-/// Blobs of one manifest that are copied concurrently.
-const CONCURRENT_BLOBS_MAX: usize = 8;
+/// The small and the large blobs of one image that wait for the job's transfers. Other images queue behind these.
+const SMALL_BLOBS_MAX: u32 = 32;
+const LARGE_BLOBS_MAX: u32 = 8;
 const PARTIAL: &str = "it was only partly cached, so it is skipped; `policy set PREFIX --sparse accept` permits it";
 const DELETED: &str = "it was deleted in this registry, so the import does not restore it";
 const UNAVAILABLE: &str = "the source lists it, but answers that it does not exist";
@@ -39,11 +47,22 @@ struct ImageCopy<'a> {
     first: &'a OnceLock<Document>,
     /// When the tag was pushed to the source. It also dates the parts that have no time of their own.
     modified_ms: Option<u64>,
-    walk: Walk<OpenManifest>,
-    /// Each with its subject.
-    known_referrers: HashSet<(Reference, Digest)>,
-    pending_referrers: Vec<(Reference, Digest)>,
-    writes: u64,
+    walk: Walk<PartOutcome>,
+    blob_slots: TransferSlots,
+    referrers: Mutex<Referrers>,
+    /// A failure that ends this attempt. No further manifest is fetched, but running downloads finish.
+    interruption: OnceLock<Failure>,
+    has_written: AtomicBool,
+}
+
+/// True if the part, or anything below it, was added to the repository.
+type PartOutcome = Result<bool, Failure>;
+
+/// Each with its subject.
+#[derive(Default)]
+struct Referrers {
+    known: HashSet<(Reference, Digest)>,
+    pending: Vec<(Reference, Digest)>,
 }
 
 /// A manifest whose children are stored, and what remains to be written for it.
@@ -54,15 +73,14 @@ struct Prepared {
     tag: Option<(Tag, Condition)>,
 }
 
-/// A manifest whose children are being visited.
-struct OpenManifest {
-    prepared: Prepared,
-    /// The image's writes before the first child.
-    writes: u64,
-    /// It lists referrers, which may have been deleted since.
+/// The parts of one manifest that have been visited.
+#[derive(Default)]
+struct VisitedParts {
+    /// The manifest lists referrers, which may have been deleted since.
     is_list: bool,
-    /// The first failure among the children.
-    outcome: Result<(), Failure>,
+    has_written: bool,
+    /// The first one.
+    failure: Option<Failure>,
 }
 
 impl From<LimitExceeded> for Failure {
@@ -92,19 +110,21 @@ pub(super) async fn visit(
         }
         return Ok(false);
     }
-    let mut image = ImageCopy {
+    let image = ImageCopy {
         pass,
         repository,
         first,
         modified_ms: entry.modified_ms,
-        walk: Walk::new(LIMITS),
-        known_referrers: HashSet::new(),
-        pending_referrers: Vec::new(),
-        writes: 0,
+        walk: Walk::new(LIMITS, pass.manifest_slots.clone()),
+        blob_slots: TransferSlots::new(SMALL_BLOBS_MAX, LARGE_BLOBS_MAX),
+        referrers: Mutex::default(),
+        interruption: OnceLock::new(),
+        has_written: AtomicBool::new(false),
     };
     let Some(mut root) = image.prepare(&entry.reference, None).await? else { return Ok(false) };
     root.document.modified_ms = entry.modified_ms.or(root.document.modified_ms);
-    if !image.pending_referrers.is_empty() {
+    let has_referrers = !image.referrers.lock().pending.is_empty();
+    if has_referrers {
         // A client that sees the tag must also find its signatures.
         image.put(&root.document, std::mem::take(&mut root.needs_put), None).await?;
         image.visit_referrers().await?;
@@ -113,12 +133,12 @@ pub(super) async fn visit(
         turn.cancelled().await;
     }
     image.put(&root.document, root.needs_put, root.tag).await?;
-    Ok(image.writes > 0)
+    Ok(image.has_written.load(Ordering::Relaxed))
 }
 
 impl ImageCopy<'_> {
     /// Returns `None` if there is nothing to copy. A referrer comes with the subject for which it is listed.
-    fn prepare<'a>(&'a mut self, reference: &'a Reference, subject: Option<Digest>) -> Step<'a, Option<Prepared>> {
+    fn prepare<'a>(&'a self, reference: &'a Reference, subject: Option<Digest>) -> Step<'a, Option<Prepared>> {
         Box::pin(async move {
             let selected = match (reference, subject) {
                 (Reference::Tag(tag), _) => self.select_tag(tag).await?,
@@ -126,15 +146,16 @@ impl ImageCopy<'_> {
                 (Reference::Digest(digest), Some(subject)) => self.select_referrer(*digest, subject).await?,
                 (Reference::Digest(digest), None) => Some(self.load(*digest).await?),
             };
-            let Some(root) = selected else { return Ok(None) };
+            let Some(mut root) = selected else { return Ok(None) };
             let is_index = !root.document.manifests.is_empty();
-            match self.visit_children(root).await {
+            let result = self.visit_parts(&mut root, 0).await;
+            match result {
                 Err(Failure::Missing(reason)) if is_index => Err(Failure::Missing(format!(
                     "{reason}, which has only some platforms of this index; to import those, run `cluster-cli policy \
                      set {} --sparse accept`",
                     self.repository.target
                 ))),
-                result => result.map(Some),
+                result => result.map(|()| Some(root)),
             }
         })
     }
@@ -298,24 +319,35 @@ impl ImageCopy<'_> {
         Ok(document)
     }
 
-    /// Stores all descendants of `root`. Every child is tried, because intact platforms are worth keeping.
-    async fn visit_children(&mut self, root: Prepared) -> Result<Prepared, Failure> {
-        self.open(root).await?;
-        loop {
-            let result = match self.walk.advance().expect("the root is still open") {
-                Ok(Visit::Child(child)) => self.open_child(child.digest).await,
-                Ok(Visit::Finished(root)) if self.walk.current().is_none() => return self.finish(root).await,
-                Ok(Visit::Finished(child)) => self.store_child(child).await,
-                Err(limit) => Err(limit.into()),
-            };
-            self.record(result)?;
+    /// Stores all descendants of a manifest that has `depth` indexes above it. Every child is tried, because intact
+    /// platforms are worth keeping. A stored manifest needs that too, because the fallback of a cut-over may have left
+    /// it partial.
+    async fn visit_parts(&self, prepared: &mut Prepared, depth: usize) -> Result<(), Failure> {
+        let ImageCopy { pass, repository, .. } = *self;
+        self.check_manifest(prepared).await?;
+        let document = &prepared.document;
+        let mut children = Vec::new();
+        for child in &document.manifests {
+            if !pass.is_unfetched(repository, &child.digest) && !self.is_deleted(&child.digest)? {
+                children.push(self.visit_child(child.digest, depth + 1));
+            }
         }
+        let mut tags = pass.view()?.tags_of(&repository.target, &document.digest, 2)?;
+        tags.extend(prepared.tag.iter().map(|(tag, _)| tag.clone()));
+        let is_list = !children.is_empty() && is_referrers_list(&document.body, &document.digest, &tags);
+        let mut parts = VisitedParts { is_list, ..VisitedParts::default() };
+        self.visit_blobs(&document.blobs, &mut parts).await?;
+        for outcome in pipeline::run_all(children).await {
+            self.record(&mut parts, outcome)?;
+        }
+        parts.failure.map_or(Ok(()), Err)?;
+        prepared.needs_put |= parts.has_written;
+        self.queue_referrers(prepared.document.digest).await
     }
 
-    /// Copies a manifest's blobs. A stored manifest needs that too, because the fallback of a cut-over may have left it
-    /// partial.
-    async fn open(&mut self, prepared: Prepared) -> Result<(), Failure> {
-        let ImageCopy { pass, repository, writes, .. } = *self;
+    /// Fails for a manifest that must not be copied.
+    async fn check_manifest(&self, prepared: &Prepared) -> Result<(), Failure> {
+        let ImageCopy { pass, repository, .. } = *self;
         let document = &prepared.document;
         let parts = ImageParts {
             manifests: document.manifests.iter().map(|child| child.digest).collect(),
@@ -336,108 +368,146 @@ impl ImageCopy<'_> {
             let refusal = RemoteRefusal::Schema1 { repository: repository.target.to_string() };
             return Err(Failure::Permanent(refusal.to_string()));
         }
-        let mut manifests = Vec::new();
-        for child in &document.manifests {
-            if !pass.is_unfetched(repository, &child.digest) && !self.is_deleted(&child.digest)? {
-                manifests.push(child.clone());
-            }
-        }
-        let blobs = stream::iter(document.blobs.clone()).map(|child| pass.visit_blob(repository, child));
-        let mut blobs = blobs.buffer_unordered(CONCURRENT_BLOBS_MAX);
-        let mut keeping = pass.keep_blobs(repository, document.blobs.clone());
-        let mut tags = pass.view()?.tags_of(&repository.target, &document.digest, 2)?;
-        tags.extend(prepared.tag.iter().map(|(tag, _)| tag.clone()));
-        let is_list = !manifests.is_empty() && is_referrers_list(&document.body, &document.digest, &tags);
-        self.walk.open(OpenManifest { prepared, writes, is_list, outcome: Ok(()) }, manifests);
+        Ok(())
+    }
+
+    async fn visit_blobs(&self, blobs: &[Child], parts: &mut VisitedParts) -> Result<(), Failure> {
+        let mut keeping = self.pass.keep_blobs(self.repository, blobs.to_vec());
+        let visits = stream::iter(blobs.to_vec()).map(|child| self.visit_blob(child));
+        let mut visits = visits.buffer_unordered(SMALL_BLOBS_MAX as usize);
         // A failure cancels no other download, because that would have to be repeated.
         loop {
             let next = tokio::select! {
                 biased;
-                next = blobs.next() => next,
+                next = visits.next() => next,
                 never = &mut keeping => match never {},
             };
-            let Some(result) = next else { return Ok(()) };
-            self.writes += u64::from(result == Ok(true));
-            self.record(result.map(drop))?;
+            let Some(outcome) = next else { return Ok(()) };
+            self.record(parts, outcome)?;
         }
     }
 
-    async fn open_child(&mut self, digest: Digest) -> Result<(), Failure> {
-        let prepared = self.load(digest).await?;
-        self.open(prepared).await
+    fn visit_blob(&self, child: Child) -> Step<'_, bool> {
+        Box::pin(async move {
+            let _slot = self.blob_slots.acquire(child.size).await;
+            let has_written = self.pass.visit_blob(self.repository, child).await?;
+            self.has_written.fetch_or(has_written, Ordering::Relaxed);
+            Ok(has_written)
+        })
     }
 
-    async fn finish(&mut self, manifest: OpenManifest) -> Result<Prepared, Failure> {
-        let OpenManifest { mut prepared, writes, outcome, .. } = manifest;
-        outcome?;
-        prepared.needs_put |= self.writes > writes;
-        self.queue_referrers(prepared.document.digest).await?;
-        Ok(prepared)
+    fn visit_child(&self, digest: Digest, depth: usize) -> Step<'_, bool> {
+        Box::pin(async move {
+            // An index has thousands of these futures, so the large one is allocated only in its turn.
+            let work = async { self.unless_interrupted(self.copy_child(digest, depth)).await };
+            self.walk.visit(digest, depth, work).await?
+        })
     }
 
-    async fn store_child(&mut self, child: OpenManifest) -> Result<(), Failure> {
-        let prepared = self.finish(child).await?;
-        self.put(&prepared.document, prepared.needs_put, None).await
+    fn copy_child(&self, digest: Digest, depth: usize) -> Step<'_, bool> {
+        Box::pin(async move {
+            let mut child = self.load(digest).await?;
+            self.visit_parts(&mut child, depth).await?;
+            self.put(&child.document, child.needs_put, None).await?;
+            Ok(child.needs_put && self.pass.mode == Mode::Copy)
+        })
     }
 
-    /// Records the result of one child in its parent. A sparse prefix tolerates children that the source lacks. An
-    /// error ends the whole image.
-    fn record(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
-        let failure = match result {
-            Ok(()) => return Ok(()),
-            Err(Failure::Missing(_) | Failure::Skipped(_)) if self.walk.current().is_some_and(|it| it.is_list) => {
-                return Ok(());
-            }
-            Err(Failure::Missing(_)) if self.pass.view()?.policy(&self.repository.target)?.1.sparse => return Ok(()),
+    /// Runs a step, unless another has failed in a way that repeats the image or ends the pass.
+    async fn unless_interrupted(&self, step: Step<'_, bool>) -> PartOutcome {
+        if let Some(failure) = self.interruption.get() {
+            return Err(failure.clone());
+        }
+        let outcome = step.await;
+        if let Err(failure) = &outcome
+            && (!failure.is_permanent() || matches!(failure, Failure::MissingBase(_)))
+        {
+            self.interruption.get_or_init(|| failure.clone());
+        }
+        outcome
+    }
+
+    /// Records the outcome of one part in its manifest. A sparse prefix tolerates parts that the source lacks. An error
+    /// ends the whole image.
+    fn record(&self, parts: &mut VisitedParts, outcome: PartOutcome) -> Result<(), Failure> {
+        match outcome {
+            Ok(has_written) => parts.has_written |= has_written,
+            Err(Failure::Missing(_) | Failure::Skipped(_)) if parts.is_list => {}
+            Err(Failure::Missing(_)) if self.pass.view()?.policy(&self.repository.target)?.1.sparse => {}
             Err(failure @ (Failure::Outage(_) | Failure::MissingBase(_))) => return Err(failure),
-            Err(failure) => failure,
-        };
-        let is_retried = !failure.is_permanent();
-        if let Some(parent) = self.walk.current().filter(|parent| parent.outcome.is_ok()) {
-            parent.outcome = Err(failure);
-            if is_retried {
-                self.walk.skip_children();
+            Err(failure) => {
+                // A failure that may pass comes first, so that the parts that it has interrupted get another attempt.
+                if parts.failure.as_ref().is_none_or(|first| first.is_permanent() && !failure.is_permanent()) {
+                    parts.failure = Some(failure);
+                }
             }
         }
         Ok(())
     }
 
-    async fn queue_referrers(&mut self, subject: Digest) -> Result<(), Failure> {
+    async fn queue_referrers(&self, subject: Digest) -> Result<(), Failure> {
         let repository = self.repository;
         let listed = self.pass.list_referrers(repository, subject).await?;
         self.pass.prune_unlisted_referrers(repository, &subject, &listed).await?;
         let attached = repository.attachments.get(&subject).into_iter().flatten().cloned();
+        let mut referrers = self.referrers.lock();
         for referrer in listed.into_iter().map(Reference::Digest).chain(attached) {
-            if self.known_referrers.insert((referrer.clone(), subject)) {
+            if referrers.known.insert((referrer.clone(), subject)) {
                 self.walk.count()?;
-                self.pending_referrers.push((referrer, subject));
+                referrers.pending.push((referrer, subject));
             }
         }
         Ok(())
+    }
+
+    /// Each round finds the referrers of the previous one.
+    async fn visit_referrers(&self) -> Result<(), Failure> {
+        loop {
+            let pending = std::mem::take(&mut self.referrers.lock().pending);
+            if pending.is_empty() {
+                return Ok(());
+            }
+            // A tag may list the other referrers, which would be fetched twice if both ran together.
+            let (tags, digests): (Vec<_>, Vec<_>) =
+                pending.into_iter().partition(|(referrer, _)| matches!(referrer, Reference::Tag(_)));
+            for referrers in [tags, digests] {
+                let mut visits = Vec::new();
+                for (referrer, subject) in referrers {
+                    visits.push(self.visit_referrer(referrer, subject));
+                }
+                pipeline::try_run_all(visits).await?;
+            }
+        }
     }
 
     /// A broken referrer is reported by itself, and does not hold back its subject.
-    async fn visit_referrers(&mut self) -> Result<(), Failure> {
-        while let Some((referrer, subject)) = self.pending_referrers.pop() {
-            let result = match self.prepare(&referrer, Some(subject)).await {
-                Ok(Some(Prepared { document, needs_put, tag })) => self.put(&document, needs_put, tag).await,
-                other => other.map(drop),
-            };
+    fn visit_referrer(&self, referrer: Reference, subject: Digest) -> Step<'_, ()> {
+        Box::pin(async move {
+            let work = async { self.unless_interrupted(self.copy_referrer(referrer.clone(), subject)).await };
+            let result = self.walk.visit_root(work).await;
+            let target = self.repository.target.as_str();
             match result {
                 Err(Failure::Missing(reason) | Failure::Permanent(reason)) if !self.walk.is_exhausted() => {
-                    let target = self.repository.target.as_str();
                     self.pass.report_failure(target, &referrer.to_string(), &format!("referrer: {reason}"));
+                    Ok(())
                 }
                 Err(failure @ (Failure::Unavailable(_) | Failure::Unchecked(_) | Failure::Skipped(_))) => {
-                    self.pass.park::<()>(self.repository.target.as_str(), &referrer.to_string(), Err(failure))?;
+                    self.pass.park::<()>(target, &referrer.to_string(), Err(failure)).map(drop)
                 }
-                other => other?,
+                other => other.map(drop),
             }
-        }
-        Ok(())
+        })
     }
 
-    async fn put(&mut self, document: &Document, is_new: bool, tag: Option<(Tag, Condition)>) -> Result<(), Failure> {
+    fn copy_referrer(&self, referrer: Reference, subject: Digest) -> Step<'_, bool> {
+        Box::pin(async move {
+            let Some(prepared) = self.prepare(&referrer, Some(subject)).await? else { return Ok(false) };
+            self.put(&prepared.document, prepared.needs_put, prepared.tag).await?;
+            Ok(prepared.needs_put)
+        })
+    }
+
+    async fn put(&self, document: &Document, is_new: bool, tag: Option<(Tag, Condition)>) -> Result<(), Failure> {
         let (pass, has_tag) = (self.pass, tag.is_some());
         if let Some((tag, _)) = &tag {
             pass.plan_tag(&self.repository.target, tag, Some(document.digest));
@@ -464,7 +534,7 @@ impl ImageCopy<'_> {
                 known_ms => known_ms,
             };
             Box::pin(pass.services.ingester.put_manifest(pass.origin(date_ms), manifest)).await?;
-            self.writes += 1;
+            self.has_written.store(true, Ordering::Relaxed);
             if is_new_tag {
                 pass.safeguards.record_new_tag(pass.job.progress.passes == 0, pass.services.cluster_time_ms()?);
             }
@@ -472,7 +542,6 @@ impl ImageCopy<'_> {
             counts.manifests += u64::from(is_new);
             counts.tags += u64::from(has_tag);
         }
-        self.walk.mark_complete(document.digest);
         Ok(())
     }
 

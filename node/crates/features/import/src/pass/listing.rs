@@ -17,8 +17,10 @@ use crate::source::{ENTRIES_MAX, Listing, REPOSITORIES_MAX};
 
 /// Entries that stay in memory after the listing. Further repositories are listed again when their turn comes.
 const ENTRIES_KEPT_MAX: u64 = 50_000;
-/// Repositories that are listed concurrently, and manifests that each of them reads concurrently.
-const LISTINGS_MAX: usize = 8;
+/// Repositories that are listed concurrently.
+const LISTINGS_MAX: usize = 32;
+/// Manifests that each listing reads concurrently.
+const INSPECTIONS_MAX: usize = 8;
 const NO_IMAGES: &str = "the last full pass found no images; if it should have, check the filters and the account";
 
 pub(crate) struct ListedRepository {
@@ -137,7 +139,7 @@ impl Pass {
         }
         self.tally.lock().counts.repositories = names.len() as u64;
         let listings = stream::iter(names).map(|(source, target)| self.list_repository(source, target));
-        let mut listings = listings.buffered(LISTINGS_MAX.min(self.job.settings.options.concurrency()));
+        let mut listings = listings.buffered(self.concurrent_listings());
         let (mut listed, mut images) = (Vec::new(), 0);
         while let Some(mut repository) = listings.next().await.transpose()? {
             images += repository.images;
@@ -160,6 +162,10 @@ impl Pass {
         }
         (tally.counts.images, tally.counts.is_listed) = (images, true);
         Ok(listed)
+    }
+
+    pub(super) fn concurrent_listings(&self) -> usize {
+        LISTINGS_MAX.min(self.job.settings.options.concurrency())
     }
 
     fn list_repository(&self, source: RepositoryName, target: RepositoryName) -> Step<'_, ListedRepository> {
@@ -267,7 +273,7 @@ impl Pass {
         let listed = self.retry(&|| self.source.manifests(source)).await?;
         let mut untagged: HashSet<Digest> = listed.into_iter().collect();
         let tags = stream::iter(std::mem::take(&mut contents.entries));
-        let mut tags = tags.map(|entry| self.inspect(source, entry.reference)).buffered(LISTINGS_MAX);
+        let mut tags = tags.map(|entry| self.inspect(source, entry.reference)).buffered(INSPECTIONS_MAX);
         while let Some((reference, document)) = tags.next().await.transpose()? {
             if let Some(document) = &document {
                 untagged.remove(&document.digest);
@@ -282,7 +288,7 @@ impl Pass {
             contents.entries.extend(untagged.map(Entry::new));
             return Ok(());
         }
-        let mut others = stream::iter(untagged).map(|digest| self.inspect(source, digest)).buffered(LISTINGS_MAX);
+        let mut others = stream::iter(untagged).map(|digest| self.inspect(source, digest)).buffered(INSPECTIONS_MAX);
         while let Some((reference, document)) = others.next().await.transpose()? {
             if let Some(subject) = document.and_then(|document| document.subject) {
                 contents.attachments.entry(subject).or_default().push(reference);

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use domain::{Digest, Reference, RepositoryName, Tag};
 use futures_util::{StreamExt as _, stream};
 use registry::Condition;
+use runtime::pipeline;
 use state::view::tag_subject;
 use state::{View, view};
 
@@ -115,41 +116,67 @@ impl Pass {
             }
         }
         if scope.manifests != Manifests::Kept && self.mode != Mode::Verify && removal.removed <= REMOVED_MAX as u64 {
-            for (source, target) in &repositories {
-                let result = self.retry(&|| Box::pin(self.prune_manifests(scope, source, target))).await;
-                self.park(target.as_str(), "", result)?;
-            }
+            let steps = stream::iter(repositories).map(|(source, target)| self.handle_manifests(scope, source, target));
+            let mut steps = steps.buffer_unordered(self.concurrent_listings());
+            while steps.next().await.transpose()?.is_some() {}
         }
         Ok(())
     }
 
+    fn handle_manifests<'a>(&'a self, scope: &'a Scope, source: RepositoryName, target: RepositoryName) -> Step<'a, ()> {
+        Box::pin(async move {
+            let result = self.retry(&|| Box::pin(self.prune_manifests(scope, &source, &target))).await;
+            self.park(target.as_str(), "", result).map(drop)
+        })
+    }
+
     async fn compare_tags(&self, scope: &Scope, listed: &[ListedRepository]) -> Result<Comparison, Failure> {
         let sources: HashMap<_, _> = listed.iter().map(|listed| (&listed.target, listed)).collect();
+        let targets = Vec::from_iter(scope.repositories.iter().filter(|name| !self.is_overtaken(name)));
         let mut comparison = Comparison::default();
-        let has_catalog = self.job.settings.options.repositories.is_empty();
-        let caches = self.tally.lock().proxy_caches.clone();
-        for target in scope.repositories.iter().filter(|name| !self.is_overtaken(name)) {
-            let (source, names) = match (sources.get(target), self.job.row.names.to_source(target)) {
-                (Some(listed), _) if listed.has_failed => continue,
-                (Some(listed), _) => {
-                    let names = self.list_tags(&listed.source).await.map_err(|failure| self.inconclusive(failure));
-                    let Some(names) = self.park(target.as_str(), "", names)? else { continue };
-                    (listed.source.clone(), names)
-                }
-                (None, Some(source)) if caches.contains(project(source.as_str())) => continue,
-                (None, Some(source))
-                    if has_catalog && (self.source.provenance().is_none() || self.is_in_scope(&source)) =>
+        // A group's listings end before their comparison, which would otherwise let their requests time out.
+        for group in targets.chunks(self.concurrent_listings()) {
+            let mut listings = Vec::new();
+            for &target in group {
+                listings.push(self.list_source_tags(target, sources.get(target).copied()));
+            }
+            let listings = pipeline::try_run_all(listings).await?;
+            for (&target, listing) in group.iter().zip(listings) {
+                if let Some((source, names)) = listing
+                    && !self.has_successor(&source, target)
                 {
-                    (source, Vec::new())
+                    self.compare_repository(scope, &source, target, &names, &mut comparison).await?;
                 }
-                // The job's filters no longer select it, or the export is of another prefix.
-                (None, _) => continue,
-            };
-            if !self.has_successor(&source, target) {
-                self.compare_repository(scope, &source, target, &names, &mut comparison).await?;
             }
         }
         Ok(comparison)
+    }
+
+    /// The name of a local repository at the source, and its tags there. `None` if it is not to be compared.
+    fn list_source_tags<'a>(
+        &'a self,
+        target: &'a RepositoryName,
+        listed: Option<&'a ListedRepository>,
+    ) -> Step<'a, Option<(RepositoryName, Vec<String>)>> {
+        Box::pin(async move {
+            let has_catalog = self.job.settings.options.repositories.is_empty();
+            let caches = self.tally.lock().proxy_caches.clone();
+            Ok(match (listed, self.job.row.names.to_source(target)) {
+                (Some(listed), _) if listed.has_failed => None,
+                (Some(listed), _) => {
+                    let names = self.list_tags(&listed.source).await.map_err(|failure| self.inconclusive(failure));
+                    self.park(target.as_str(), "", names)?.map(|names| (listed.source.clone(), names))
+                }
+                (None, Some(source)) if caches.contains(project(source.as_str())) => None,
+                (None, Some(source))
+                    if has_catalog && (self.source.provenance().is_none() || self.is_in_scope(&source)) =>
+                {
+                    Some((source, Vec::new()))
+                }
+                // The job's filters no longer select it, or the export is of another prefix.
+                (None, _) => None,
+            })
+        })
     }
 
     /// `names` are the source's tags, sorted.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use domain::{Digest, Reference, RepositoryName, Tag};
+use runtime::pipeline;
 
 use super::scope::{Manifests, Scope};
 use crate::failure::Failure;
@@ -37,14 +38,20 @@ impl Pass {
         }
         // Each round deletes the manifests that no remaining index contains.
         while !removed.is_empty() {
-            for digest in removed.clone() {
+            let mut round = Vec::new();
+            for &digest in &removed {
                 tokio::task::coop::consume_budget().await;
-                if self.view()?.parents(target, &digest, ENTRIES_MAX)?.iter().any(|parent| removed.contains(parent)) {
-                    continue;
+                let parents = self.view()?.parents(target, &digest, ENTRIES_MAX)?;
+                if !parents.iter().any(|parent| removed.contains(parent)) {
+                    round.push(digest);
                 }
-                removed.remove(&digest);
-                self.delete_manifest(target, digest).await?;
             }
+            let mut deletions = Vec::new();
+            for digest in round {
+                removed.remove(&digest);
+                deletions.push(self.delete_manifest(target, digest));
+            }
+            pipeline::try_run_all(deletions).await?;
         }
         Ok(())
     }
@@ -52,6 +59,7 @@ impl Pass {
     pub(super) async fn delete_manifest(&self, target: &RepositoryName, digest: Digest) -> Result<(), Failure> {
         self.announce(format_args!("deletes {target}@{digest}"));
         if self.mode == Mode::Copy {
+            let _slot = self.deletion_slots.acquire().await;
             let reference = Reference::Digest(digest);
             let deleted = Box::pin(self.services.ingester.delete(self.origin(None), target, &reference, None)).await;
             let is_pruned = self.park(target.as_str(), &digest.to_string(), deleted.map_err(Failure::from))?;
