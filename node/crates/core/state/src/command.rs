@@ -40,8 +40,8 @@ pub use self::members::MemberFlag;
 pub use self::proposal::{LegacyInput, Promotion, Proposal, ProposalSource};
 pub use self::pulls::PullReport;
 pub use self::remote::{
-    Eviction, EvictionRule, ImportReport, Ingest, KeyChanges, MirrorReport, PassSummary, RemoteChange, SentItem,
-    SentReport, WorkerChange,
+    Eviction, EvictionRule, ImportReport, Ingest, KeyChanges, MirrorReport, PassSummary, RemoteChange, SentBatch,
+    SentItem, SentReport, WorkerChange,
 };
 pub use self::scan::{DatabaseCheck, JobOutcome, JobResult, NewException, ScanChange};
 pub use self::summary::CommandSummary;

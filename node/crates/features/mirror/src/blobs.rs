@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
+use remotes::TransferSlots;
 use state::rows;
 use tokio::sync::Mutex as AsyncMutex;
 use upstream::{BlobReader, UploadLimit};
@@ -18,6 +19,8 @@ use upstream::{BlobReader, UploadLimit};
 use crate::context::Error;
 
 const REMEMBERED_MAX: usize = 20_000;
+const SMALL_UPLOADS_MAX: u32 = 64;
+const LARGE_UPLOADS_MAX: u32 = 8;
 
 /// Turns a 404 into `None`. Some registries answer 401 for a repository that does not exist yet.
 pub(crate) fn found<T>(result: Result<T, upstream::Error>) -> Result<Option<T>, upstream::Error> {
@@ -27,7 +30,7 @@ pub(crate) fn found<T>(result: Result<T, upstream::Error>) -> Result<Option<T>, 
     }
 }
 
-/// A repository at the target that has a blob. The lock is held during an upload.
+/// A repository at the target that has a blob. The lock is held until the first one has it.
 type Location = Arc<AsyncMutex<Option<RepositoryName>>>;
 
 struct LocalBlob<'r> {
@@ -46,40 +49,65 @@ impl BlobReader for LocalBlob<'_> {
     }
 }
 
+/// Whether the target probably has a blob. It decides how to ask.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expectation {
+    Absent,
+    /// It has the manifest.
+    Present,
+    /// It has refused a manifest, so its earlier answers may be wrong.
+    Doubtful,
+}
+
 pub(crate) struct BlobSender {
     pub(crate) limit: UploadLimit,
+    registry: registry::Handle,
     locations: Mutex<HashMap<Digest, Location>>,
+    uploads: TransferSlots,
 }
 
 impl BlobSender {
-    pub(crate) fn new(chunk_bytes: u64) -> BlobSender {
-        BlobSender { limit: UploadLimit::new(chunk_bytes), locations: Mutex::default() }
+    pub(crate) fn new(registry: registry::Handle, chunk_bytes: u64) -> BlobSender {
+        let uploads = TransferSlots::new(SMALL_UPLOADS_MAX, LARGE_UPLOADS_MAX);
+        BlobSender { limit: UploadLimit::new(chunk_bytes), registry, locations: Mutex::default(), uploads }
     }
 
     /// Returns true if the blob had to be uploaded.
     pub(crate) async fn send(
         &self,
-        registry: &registry::Handle,
         client: &upstream::Client,
         remote: &RepositoryName,
         digest: Digest,
         row: rows::Blob,
+        expectation: Expectation,
     ) -> Result<bool, Error> {
-        let mut location = self.location(digest).lock_owned().await;
-        // A failure forgets the location, so the retry does not depend on a mount.
-        let mount_from = location.take().filter(|other| other != remote);
-        let upload = if client.has_blob(remote, &digest, row.size).await? {
-            None
-        } else {
-            client.start_upload(remote, &digest, row.size, mount_from.as_ref()).await?
-        };
-        let is_uploaded = upload.is_some();
-        if let Some(upload) = upload {
-            let blob = LocalBlob { registry, digest, row };
+        let location = self.location(digest);
+        let guard = location.clone().lock_owned().await;
+        let mount_from = (*guard).clone().filter(|other| other != remote);
+        // The repositories after the first mount the blob concurrently.
+        let first = guard.is_none().then_some(guard);
+        let transfer = async {
+            let is_present = match expectation {
+                Expectation::Present => client.still_has_blob(remote, &digest, row.size).await?,
+                Expectation::Absent | Expectation::Doubtful => client.has_blob(remote, &digest, row.size).await?,
+            };
+            if is_present {
+                return Ok(false);
+            }
+            let _slot = self.uploads.acquire(row.size).await;
+            let Some(upload) = client.start_upload(remote, &digest, row.size, mount_from.as_ref()).await? else {
+                return Ok(false);
+            };
+            let blob = LocalBlob { registry: &self.registry, digest, row: row.clone() };
             client.finish_upload(upload, &blob, &self.limit).await?;
+            Ok::<_, Error>(true)
+        };
+        let result = transfer.await;
+        // A failure forgets the location, so the retry does not depend on a mount.
+        if let Some(mut location) = first.or_else(|| location.try_lock_owned().ok()) {
+            *location = result.is_ok().then(|| remote.clone());
         }
-        *location = Some(remote.clone());
-        Ok(is_uploaded)
+        result
     }
 
     fn location(&self, digest: Digest) -> Location {

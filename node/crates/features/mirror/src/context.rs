@@ -1,14 +1,19 @@
 //! Handles to the other subsystems, and the reasons why work can fail.
 
+use std::sync::Arc;
+
 use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
 use domain::Revision;
 use remotes::Remotes;
 use state::command::{Command, RemoteChange};
 use state::rows::{PushMirror, Remote, RemoteKind};
 use state::{View, view};
+use tokio::sync::Semaphore;
 
 use crate::settings::split_url;
 
+/// Each read takes a thread, and hundreds of items can be ready at once.
+pub(crate) const CONCURRENT_READS: usize = 4;
 /// How the reason for [`Error::ForeignImage`] starts. Checkpoints store it, so it must not change.
 pub(crate) const FOREIGN_IMAGE: &str = "the target's tag points to an image that this registry does not have";
 
@@ -38,6 +43,7 @@ pub(crate) struct Context {
     pub(crate) writes: consensus::Writes,
     pub(crate) registry: registry::Handle,
     pub(crate) remotes: Remotes,
+    pub(crate) read_slots: Arc<Semaphore>,
 }
 
 impl Context {
@@ -46,6 +52,7 @@ impl Context {
         &self,
         work: impl FnOnce(&View) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
+        let _slot = self.read_slots.acquire().await;
         let view = self.reads.local_view()?;
         let result = runtime::spawn_blocking(move || work(&view)).await;
         result.map_err(|error| view::Error { detail: error.to_string() })?

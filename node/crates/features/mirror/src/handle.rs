@@ -1,5 +1,6 @@
 //! The crate's public API: operators' commands and the status of each mirror.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use boxed::boxed;
@@ -14,8 +15,9 @@ use runtime::{Tasks, clock};
 use state::command::{RemoteChange, WorkerChange};
 use state::rows::{PushMirror, RemoteKind};
 use state::{View, view};
+use tokio::sync::Semaphore;
 
-use crate::context::Context;
+use crate::context::{CONCURRENT_READS, Context};
 use crate::progress::{Failure, Progress};
 use crate::scheduler::Scheduler;
 use crate::settings::Settings;
@@ -42,7 +44,9 @@ pub struct Handle {
 
 impl Handle {
     pub fn start(metadata: &consensus::Handle, registry: registry::Handle, remotes: Remotes, tasks: &Tasks) -> Handle {
-        let context = Context { reads: metadata.reads.clone(), writes: metadata.writes.clone(), registry, remotes };
+        let read_slots = Arc::new(Semaphore::new(CONCURRENT_READS));
+        let context =
+            Context { reads: metadata.reads.clone(), writes: metadata.writes.clone(), registry, remotes, read_slots };
         let peers = metadata.peers.clone();
         supervisor::keep_running(tasks, "push replication", context.clone(), move |context| {
             let assigner = Assigner::new(context.reads.identity().node, peers.clone());

@@ -1,6 +1,6 @@
 //! Reads local images in the order in which a registry accepts them.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use domain::{Digest, RepositoryName, Tag, manifest};
@@ -11,26 +11,34 @@ use crate::context::Error;
 
 const MANIFESTS_MAX: usize = 100_000;
 
-/// The manifests of an image, each after its children.
-pub(crate) fn push_order(view: &View, repository: &RepositoryName, root: Digest) -> Result<Vec<Digest>, Error> {
+/// The manifests of an image in levels, each after its children. The last level is the root. Empty if that is deleted.
+pub(crate) fn push_order(view: &View, repository: &RepositoryName, root: Digest) -> Result<Vec<Vec<Digest>>, Error> {
     // Security control: block-mirror
     if let Some(block) = view.block_within(repository, root)? {
         let reason = domain::text::escape(&block.reason);
         return Err(Error::Image(format!("it is left out, because it is blocked: {reason}")));
     }
-    let (mut order, mut seen, mut pending) = (Vec::new(), HashSet::new(), vec![(root, false)]);
-    while let Some((digest, is_expanded)) = pending.pop() {
-        if is_expanded {
-            order.push(digest);
-        } else if view.manifest(repository, &digest)?.is_some() && seen.insert(digest) {
-            pending.push((digest, true));
-            pending.extend(view.children(repository, &digest)?.iter().map(|child| (child.digest, false)));
+    let mut levels: Vec<Vec<Digest>> = Vec::new();
+    let mut level_of = HashMap::new();
+    // A manifest returns with its children once those have their levels.
+    let mut pending: Vec<(Digest, Option<Vec<Digest>>)> = vec![(root, None)];
+    while let Some((digest, children)) = pending.pop() {
+        if let Some(children) = children {
+            let highest: Option<usize> = children.iter().filter_map(|child| level_of.get(child).copied()).max();
+            let level = highest.map_or(0, |highest| highest + 1);
+            levels.resize_with(levels.len().max(level + 1), Vec::new);
+            levels[level].push(digest);
+            level_of.insert(digest, level);
+        } else if !level_of.contains_key(&digest) && view.manifest(repository, &digest)?.is_some() {
+            let children = Vec::from_iter(view.children(repository, &digest)?.iter().map(|child| child.digest));
+            pending.push((digest, Some(children.clone())));
+            pending.extend(children.into_iter().map(|child| (child, None)));
         }
-        if order.len() + pending.len() > MANIFESTS_MAX {
+        if level_of.len() + pending.len() > MANIFESTS_MAX {
             return Err(Error::Image(format!("the image has more than {MANIFESTS_MAX} parts")));
         }
     }
-    Ok(order)
+    Ok(levels)
 }
 
 pub(crate) struct LocalManifest {

@@ -12,7 +12,7 @@
 //! scan                lists the items of a full sync
 //! target              makes one tag or manifest at the target equal to the local one
 //! ledger              the record of what was sent, which is all that may be deleted
-//! blobs               uploads and mounts
+//! blobs, presence     uploads and mounts; what the target is known to have
 //! image, overwrite    an image in push order; whether a tag at the target may change
 //! progress            the worker's checkpoint
 //! item                units of work, and the events that cause them
@@ -28,6 +28,7 @@ mod item;
 mod ledger;
 mod location;
 mod overwrite;
+mod presence;
 mod preview;
 mod progress;
 mod scan;

@@ -10,11 +10,11 @@ use state::rows::PushMirror;
 use crate::context::{Context, Error};
 use crate::item::Item;
 use crate::progress::{ScanPosition, bounded_reason};
-use crate::scan;
+use crate::scan::{self, PAGE_ITEMS_MAX, Page, Scope};
 use crate::target::{Effect, Target};
 
 const LISTED_MAX: usize = 100;
-const CONCURRENT_ITEMS: usize = 16;
+const CONCURRENT_ITEMS: usize = 64;
 
 #[derive(Default)]
 struct Preview {
@@ -66,12 +66,15 @@ async fn compare(target: &Target, preview: &Mutex<Preview>) -> Result<(), Error>
     let mut position = ScanPosition::Start;
     loop {
         let row = target.row.clone();
-        let page = target.context.read(move |view| Ok(scan::page(view, &row, position)?)).await?;
-        let Some((items, next)) = page else { return Ok(()) };
+        let page =
+            target.context.read(move |view| Ok(scan::page(view, &row, &Scope::Prefix, position, PAGE_ITEMS_MAX)?));
+        let Page { tags, deletions, next, .. } = page.await?;
+        let items = [tags, deletions].concat();
         target.usage.lock().clear();
         let results = stream::iter(items).map(|item| compare_item(target, item, preview).boxed());
         let mut results = results.buffer_unordered(CONCURRENT_ITEMS);
         while results.next().await.transpose()?.is_some() {}
+        let Some(next) = next else { return Ok(()) };
         position = next;
     }
 }

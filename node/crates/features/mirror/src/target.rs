@@ -1,27 +1,40 @@
 //! Makes one tag or manifest at the target equal to the local one. Every operation can be repeated.
 
 mod deletion;
+mod push;
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use domain::reference::is_referrers_list;
 use domain::reference::referrers_tag;
-use domain::{Algorithm, Digest, Reference, RepositoryName, Tag};
+use domain::{Digest, Reference, RepositoryName, Tag};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use remotes::KeyedLocks;
+use runtime::{clock, pipeline};
 use state::rows::PushMirror;
-use tokio::sync::Mutex as AsyncMutex;
-use upstream::{Client, Descriptor, ErrorKind};
+use tokio::sync::{OwnedMutexGuard, Semaphore};
+use upstream::{Client, Descriptor};
 
-use self::deletion::{UsageCache, Verdict};
+use self::deletion::{DeletionSlots, UsageCache, Verdict};
 use crate::blobs::{BlobSender, found};
 use crate::context::{Context, Error};
 use crate::image::{self, LocalManifest};
 use crate::item::Item;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, RecordGroups};
 use crate::overwrite::{Destination, RemoteValue};
+use crate::presence::{Object, Presence};
 use crate::progress::Progress;
 use crate::settings::{Names, Settings};
+
+/// The manifests of all running items. Many tags can point to one large index.
+const MANIFEST_MEMORY_BYTES: u32 = 32 * 1024 * 1024;
+/// A tag is compared again if its image took longer to send, because someone may have pushed to it meanwhile.
+const COMPARISON_LIFETIME: Duration = Duration::from_secs(10);
+
+/// By a repository's name at the target, and a digest.
+type DigestLocks = KeyedLocks<(RepositoryName, Digest)>;
 
 /// What a sync would do at the target.
 pub(crate) enum Effect {
@@ -56,11 +69,17 @@ pub(crate) struct Target {
     pub(crate) names: Names,
     pub(crate) progress: Mutex<Progress>,
     pub(crate) usage: UsageCache,
+    pub(crate) presence: Presence,
     blobs: BlobSender,
-    /// One lock for each first byte of a digest.
-    manifests: Vec<AsyncMutex<()>>,
-    /// Serializes changes of referrers tags, which are read, modified and written.
-    referrers: AsyncMutex<()>,
+    records: RecordGroups,
+    manifest_memory: Semaphore,
+    /// The child manifests that all items are sending.
+    child_slots: Semaphore,
+    deletion_slots: DeletionSlots,
+    manifest_locks: DigestLocks,
+    blob_locks: DigestLocks,
+    /// Serializes the changes of each subject's referrers tag, which is read, modified and written.
+    referrers_locks: DigestLocks,
     /// Repositories in which the target cannot delete tags, and its reason.
     tag_deletion_refusals: Mutex<HashMap<RepositoryName, upstream::Error>>,
 }
@@ -70,18 +89,23 @@ impl Target {
         let Settings { deletes, strip_prefix, .. } = Settings::of(&row);
         let names = Names::new(&row.prefix, &row.remote.url, strip_prefix);
         let progress = Progress { is_restored: false, ..Progress::of(&row) };
-        let blobs = BlobSender::new(progress.chunk_bytes);
-        let manifests = (0..=u8::MAX).map(|_| AsyncMutex::new(())).collect();
+        let blobs = BlobSender::new(context.registry.clone(), progress.chunk_bytes);
         Target {
             context,
             row,
             deletes,
             names,
             progress: Mutex::new(progress),
-            manifests,
             usage: UsageCache::default(),
+            presence: Presence::default(),
             blobs,
-            referrers: AsyncMutex::new(()),
+            records: RecordGroups::default(),
+            manifest_memory: Semaphore::new(MANIFEST_MEMORY_BYTES as usize),
+            child_slots: Semaphore::new(pipeline::DEPTH),
+            deletion_slots: DeletionSlots::new(),
+            manifest_locks: DigestLocks::default(),
+            blob_locks: DigestLocks::default(),
+            referrers_locks: DigestLocks::default(),
             tag_deletion_refusals: Mutex::default(),
         }
     }
@@ -96,8 +120,9 @@ impl Target {
             let reason = "the name at the target would be empty or too long; change the path of the mirror's URL";
             return if view.repository(local)?.is_some() { Err(Error::Image(reason.to_owned())) } else { Ok(None) };
         };
-        let ledger = Ledger::new(&self.context, &self.row, local, &remote);
-        Ok(Some(Repository { target: self, client: self.context.client(&self.row)?, ledger, local, remote }))
+        let ledger = Ledger::new(&self.records, &self.context, &self.row, local, &remote);
+        let client = self.context.client(&self.row)?.for_mirror();
+        Ok(Some(Repository { target: self, client, ledger, local, remote }))
     }
 
     pub(crate) async fn sync(&self, item: &Item) -> Result<(), Error> {
@@ -112,7 +137,7 @@ impl Target {
     pub(crate) async fn preview(&self, item: &Item, report: &(impl Fn(Effect) + Sync)) -> Result<(), Error> {
         let Some(repository) = self.open(&item.repository)? else { return Ok(()) };
         match &item.reference {
-            Some(Reference::Tag(tag)) => match repository.plan_tag(tag).await {
+            Some(Reference::Tag(tag)) => match repository.plan_local_tag(tag).await {
                 Ok(Some((RemoteValue::Known(from), to))) => report(Effect::Move { tag: tag.clone(), from, to }),
                 Ok(Some((RemoteValue::Withheld, to))) => report(Effect::Overwrite { tag: tag.clone(), to }),
                 Ok(Some((RemoteValue::Absent, _))) => report(Effect::Create),
@@ -190,51 +215,30 @@ impl Repository<'_> {
         self.target.context.read(move |view| image::load(view, &repository, digest)).await
     }
 
-    /// `theirs` is the value that the request replaces.
-    async fn put(&self, reference: Reference, theirs: RemoteValue, manifest: LocalManifest) -> Result<(), Error> {
-        let Descriptor { digest, media_type, .. } = manifest.descriptor;
-        let mut before = self.ledger.sent(&reference)?;
-        let is_new = if theirs == RemoteValue::Withheld {
-            before.truncate(1);
-            // The target may have had this very value, unless its manifest came from this mirror.
-            !self.ledger.sent(&Reference::Digest(digest))?.is_empty()
-        } else {
-            before.retain(|sent| RemoteValue::Known(*sent) == theirs);
-            true
-        };
-        let is_cached = self.destination().is_cached(&self.target.context.reads.local_view()?, &digest)?;
-        let mut sent = if is_cached || !is_new { Vec::new() } else { [&[digest], &before[..]].concat() };
-        sent.dedup();
-        self.ledger.record(&reference, sent).await?;
-        let result = match &reference {
-            Reference::Tag(tag) if digest.algorithm() != Algorithm::Sha256 => {
-                self.client.put_with_digest(&self.remote, (tag, digest), &media_type, manifest.body).await
-            }
-            _ => self.client.put_manifest(&self.remote, &reference, &media_type, manifest.body).await,
-        };
-        let Err(error) = result else { return Ok(()) };
-        // Someone else may later push what the target did not accept from this mirror.
-        let is_refused = error.is_withheld() || error.kind == ErrorKind::RateLimited;
-        if is_refused || self.remote_digest(reference.clone()).await.is_ok_and(|now| now != Some(digest)) {
-            self.ledger.record(&reference, before).await?;
-        }
-        Err(error.into())
+    async fn lock_referrers(&self, subject: Digest) -> OwnedMutexGuard<()> {
+        self.target.referrers_locks.lock((self.remote.clone(), subject)).await
     }
 
     /// Returns the tag's value at the target and here, if it has to be sent.
-    async fn plan_tag(&self, tag: &Tag) -> Result<Option<(RemoteValue, Digest)>, Error> {
-        match self.compare_tag(tag, Probe::Head).boxed().await {
+    async fn plan_local_tag(&self, tag: &Tag) -> Result<Option<(RemoteValue, Digest)>, Error> {
+        let Some(ours) = self.local_digest(tag)? else { return Ok(None) };
+        Ok(self.plan_tag(tag, ours).await?.map(|theirs| (theirs, ours)))
+    }
+
+    /// Returns the tag's value at the target, if `ours` has to replace it.
+    async fn plan_tag(&self, tag: &Tag, ours: Digest) -> Result<Option<RemoteValue>, Error> {
+        match self.compare_tag(tag, ours, Probe::Head).boxed().await {
             // Only a GET proves a conflict.
-            Err(Error::Image(_) | Error::ForeignImage(_)) => self.compare_tag(tag, Probe::Get).boxed().await,
+            Err(Error::Image(_) | Error::ForeignImage(_)) => self.compare_tag(tag, ours, Probe::Get).boxed().await,
             result => result,
         }
     }
 
-    async fn compare_tag(&self, tag: &Tag, probe: Probe) -> Result<Option<(RemoteValue, Digest)>, Error> {
-        let Some(ours) = self.local_digest(tag)? else { return Ok(None) };
+    async fn compare_tag(&self, tag: &Tag, ours: Digest, probe: Probe) -> Result<Option<RemoteValue>, Error> {
         let reference = Reference::Tag(tag.clone());
         let theirs = self.remote_value(&reference, probe).await?;
         if theirs == RemoteValue::Known(ours) {
+            self.target.presence.record(&self.remote, Object::Manifest(ours), true);
             return Ok(None);
         }
         let is_sent = theirs == RemoteValue::Withheld && self.ledger.sent(&reference)?.first() == Some(&ours);
@@ -244,7 +248,7 @@ impl Repository<'_> {
             Ok(true) if self.is_foreign(tag, theirs)? && !self.target.progress.lock().is_overwriting => {
                 Err(Error::ForeignImage(self.target.row.name.clone()))
             }
-            may_replace => Ok(may_replace?.then_some((theirs, ours))),
+            may_replace => Ok(may_replace?.then_some(theirs)),
         }
     }
 
@@ -258,10 +262,20 @@ impl Repository<'_> {
             && self.destination().is_unknown(&self.target.context.reads.local_view()?, tag, &digest)?)
     }
 
+    /// `None` if the tag or manifest was deleted here.
+    fn manifest_bytes(&self, reference: &Reference) -> Result<Option<u32>, Error> {
+        let view = self.target.context.reads.local_view()?;
+        let digest = match reference {
+            Reference::Tag(tag) => view.tag(self.local, tag)?.map(|row| row.digest),
+            Reference::Digest(digest) => Some(*digest),
+        };
+        let Some(digest) = digest else { return Ok(None) };
+        Ok(view.manifest(self.local, &digest)?.map(|row| row.size.min(MANIFEST_MEMORY_BYTES.into()) as u32))
+    }
+
     async fn sync(&self, reference: &Reference) -> Result<(), Error> {
-        if !self.target.context.reads.local_view()?.contains(self.local, reference)? {
-            return self.follow_deletion(reference).await;
-        }
+        let Some(bytes) = self.manifest_bytes(reference)? else { return self.follow_deletion(reference).boxed().await };
+        let _memory = self.target.manifest_memory.acquire_many(bytes).await;
         match self.send(reference, Probe::Head).boxed().await {
             Err(Error::Target(error)) if matches!(error.status, Some(400 | 404)) => {
                 self.send(reference, Probe::Get).boxed().await
@@ -278,20 +292,36 @@ impl Repository<'_> {
     }
 
     async fn send_tag(&self, tag: &Tag, probe: Probe) -> Result<(), Error> {
-        let Target { context, row, .. } = self.target;
-        let Some((replaced, digest)) = self.plan_tag(tag).await? else { return Ok(()) };
-        let manifest = self.load(digest).await?;
-        if context.reads.local_view()?.is_outdated_list(self.local, &digest)? {
-            return self.send_entries(tag, &manifest, probe).boxed().await;
+        let Some((mut replaced, digest)) = self.plan_local_tag(tag).await? else { return Ok(()) };
+        let compared_at = clock::now();
+        if self.target.context.reads.local_view()?.is_outdated_list(self.local, &digest)? {
+            let list = self.load(digest).await?;
+            return self.send_entries(tag, &list, probe).boxed().await;
         }
-        self.push_image(digest, probe).await?;
-        context.confirm_claim(row).await?;
-        let is_list = is_referrers_list(&manifest.body, &digest, std::slice::from_ref(tag));
-        let Some(subject) = image::referrers_subject(tag).filter(|_| is_list) else {
-            return self.put(Reference::Tag(tag.clone()), replaced, manifest).await;
-        };
-        // A referrers tag must keep the entries that only the target's copy has.
-        let _guard = self.target.referrers.lock().await;
+        if let Some(subject) = image::referrers_subject(tag) {
+            let manifest = self.load(digest).await?;
+            if is_referrers_list(&manifest.body, &digest, std::slice::from_ref(tag)) {
+                self.push_image(digest, probe).boxed().await?;
+                return self.merge_list(tag, subject, replaced, manifest).boxed().await;
+            }
+        }
+        let unsent = self.push_parts(digest, probe).boxed().await?;
+        if compared_at.elapsed() > COMPARISON_LIFETIME {
+            let Some(current) = self.plan_tag(tag, digest).await? else { return Ok(()) };
+            replaced = current;
+        }
+        self.put_tag((tag, digest), replaced, unsent).boxed().await
+    }
+
+    /// A referrers tag must keep the entries that only the target's copy has.
+    async fn merge_list(
+        &self,
+        tag: &Tag,
+        subject: Digest,
+        replaced: RemoteValue,
+        manifest: LocalManifest,
+    ) -> Result<(), Error> {
+        let _guard = self.lock_referrers(subject).await;
         let theirs = found(self.client.get_manifest(&self.remote, &Reference::Tag(tag.clone())).await)?;
         let theirs = theirs.filter(|index| index.digest != subject);
         let ours = image::listed_referrers(&manifest.body);
@@ -299,6 +329,7 @@ impl Repository<'_> {
         if theirs.is_none_or(|index| image::listed_referrers(&index.body).iter().all(is_ours)) {
             return self.put(Reference::Tag(tag.clone()), replaced, manifest).await;
         }
+        self.target.context.confirm_claim(&self.target.row).await?;
         for entry in ours {
             self.client.add_to_referrers_tag(&self.remote, &subject, entry).await?;
         }
@@ -315,7 +346,7 @@ impl Repository<'_> {
             let subject = row.filter(|_| block.is_none()).and_then(|row| row.subject.or(image::referrers_subject(tag)));
             if let Some(subject) = subject {
                 self.push_image(entry.digest, probe).await?;
-                let _guard = self.target.referrers.lock().await;
+                let _guard = self.lock_referrers(subject).await;
                 self.client.add_to_referrers_tag(&self.remote, &subject, entry).await?;
             }
         }
@@ -334,7 +365,7 @@ impl Repository<'_> {
             }
         }
         let descriptor = self.load(referrer).await?.descriptor;
-        let _guard = self.target.referrers.lock().await;
+        let _guard = self.lock_referrers(subject).await;
         Ok(self.client.add_to_referrers_tag(&self.remote, &subject, descriptor).await?)
     }
 
@@ -355,7 +386,7 @@ impl Repository<'_> {
         {
             return Ok(());
         }
-        self.push_image(digest, probe).await?;
+        self.push_image(digest, probe).boxed().await?;
         // No later request needs a referrer or a loose manifest, so none would expose a HEAD that wrongly announces it.
         let reference = Reference::Digest(digest);
         let is_unproven =
@@ -369,38 +400,6 @@ impl Repository<'_> {
             && !matches!(self.client.referrers_api(&self.remote, &subject).await, Ok(Some(_)))
         {
             self.list_referrer(subject, digest).boxed().await?;
-        }
-        Ok(())
-    }
-
-    async fn push_image(&self, root: Digest, probe: Probe) -> Result<(), Error> {
-        let Target { context, blobs, progress, .. } = self.target;
-        let repository = self.local.clone();
-        for digest in context.read(move |view| image::push_order(view, &repository, root)).await? {
-            // Several tags and indexes can need one manifest at the same time.
-            let _guard = self.target.manifests[usize::from(digest.raw()[0])].lock().await;
-            let reference = Reference::Digest(digest);
-            let theirs = self.remote_value(&reference, probe).await?;
-            let is_present = theirs == RemoteValue::Known(digest);
-            // A full sync visits each child by itself.
-            let should_check_blobs = digest == root && progress.lock().should_check_blobs();
-            if is_present && probe == Probe::Head && !should_check_blobs {
-                continue;
-            }
-            let mut manifest = self.load(digest).await?;
-            for (blob, row) in std::mem::take(&mut manifest.blobs) {
-                let size = row.size;
-                if blobs.send(&context.registry, &self.client, &self.remote, blob, row).await? {
-                    let mut progress = progress.lock();
-                    progress.blobs += 1;
-                    progress.bytes += size;
-                    progress.chunk_bytes = blobs.limit.bytes();
-                }
-            }
-            if !is_present {
-                self.put(reference, theirs, manifest).await?;
-                progress.lock().manifests += 1;
-            }
         }
         Ok(())
     }

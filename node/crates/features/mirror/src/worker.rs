@@ -9,21 +9,21 @@ use consensus::{Origin, WatchTopic};
 use domain::event::Position;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
-use runtime::{Backoff, clock};
+use runtime::{Backoff, clock, pipeline};
 use state::command::{MirrorReport, RemoteChange};
 use state::rows::PushMirror;
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::sleep;
 use upstream::ErrorKind;
 
 use crate::context::{Context, Error};
 use crate::item::{self, Changes, Item};
 use crate::progress::{Failure, ScanPosition, bounded_reason};
-use crate::scan;
+use crate::scan::{self, Page, Scope};
 use crate::settings::Settings;
 use crate::target::Target;
 
 const EVENTS_PER_PAGE: usize = 250;
-const CONCURRENT_ITEMS: usize = 8;
 /// Attempts before an item is listed as failed.
 const ATTEMPTS_MAX: u32 = 3;
 const FIRST_DELAY: Duration = Duration::from_millis(200);
@@ -37,11 +37,19 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 struct Worker {
     target: Target,
     cursor: Mutex<Position>,
+    page_size: Mutex<usize>,
+    /// When the target last passed a health check, and whether that ended a rate limit. Locked during a check.
+    last_health_check: AsyncMutex<Option<(clock::Instant, bool)>>,
 }
 
 /// Runs until the future is dropped.
 pub(crate) async fn run(context: Context, row: PushMirror) {
-    let worker = Worker { cursor: row.cursor.into(), target: Target::new(context, row) };
+    let worker = Worker {
+        cursor: row.cursor.into(),
+        page_size: Mutex::new(scan::FIRST_PAGE_ITEMS),
+        last_health_check: AsyncMutex::default(),
+        target: Target::new(context, row),
+    };
     tokio::join!(worker.replicate().boxed(), worker.report());
 }
 
@@ -91,6 +99,7 @@ impl Worker {
                     let _timed_out = tokio::time::timeout(IDLE_INTERVAL, applied.changed()).await;
                 }
                 Err(error) => {
+                    self.target.presence.clear();
                     // The scheduler is about to stop a worker whose claim has ended.
                     if was_healthy && !matches!(error, Error::Fenced) {
                         warn_of_stall(row, &error);
@@ -119,7 +128,10 @@ impl Worker {
         }
         progress.lock().start_full_sync_if_due(resyncs, Settings::of(row).overwriting_sync, clock::wall_ms());
         let Some(position) = progress.lock().scan.clone() else { return Ok(has_more_events) };
-        let next = self.sync_page(position).await?;
+        if position == ScanPosition::Start {
+            self.target.presence.clear();
+        }
+        let next = self.sync_page(Scope::Prefix, position).await?;
         if next.is_none() {
             progress.lock().finish_full_sync(clock::wall_ms());
         }
@@ -140,12 +152,13 @@ impl Worker {
             Ok((changes, end, is_full))
         });
         let (Changes { pushes, deletions, repositories, needs_full_sync }, end, is_full) = page.await?;
+        if !pushes.is_empty() || !repositories.is_empty() {
+            self.target.presence.clear();
+        }
         self.sync_all(pushes).await?;
-        for repository in repositories {
-            let mut next = Some(ScanPosition::Tag { repository: repository.to_string(), last: None });
-            while let Some(position) = next.filter(|next| !matches!(next, ScanPosition::Repository(_))) {
-                next = self.sync_page(position).await?;
-            }
+        let mut next = (!repositories.is_empty()).then_some(ScanPosition::Start);
+        while let Some(position) = next {
+            next = self.sync_page(Scope::Only(repositories.clone()), position).await?;
         }
         self.sync_all(deletions).await?;
         self.target.progress.lock().is_full_sync_due |= needs_full_sync;
@@ -158,23 +171,31 @@ impl Worker {
         // The operator may have changed the prefix.
         progress.lock().failures.retain(|failure| state::access::covers(&row.prefix, &failure.repository));
         let items: Vec<_> = progress.lock().failures.iter().filter_map(Failure::item).collect();
+        if !items.is_empty() {
+            self.target.presence.clear();
+        }
         self.sync_all(items).await?;
         let mut progress = progress.lock();
         progress.is_full_sync_due |= progress.has_unlisted_failures && progress.scan.is_none();
         Ok(())
     }
 
-    async fn sync_page(&self, position: ScanPosition) -> Result<Option<ScanPosition>, Error> {
+    async fn sync_page(&self, scope: Scope, position: ScanPosition) -> Result<Option<ScanPosition>, Error> {
         let row = self.target.row.clone();
-        let page = self.target.context.read(move |view| Ok(scan::page(view, &row, position)?)).await?;
-        let Some((items, next)) = page else { return Ok(None) };
-        self.sync_all(items).await?;
-        Ok(Some(next))
+        let size = *self.page_size.lock();
+        let started = clock::now();
+        let page = self.target.context.read(move |view| Ok(scan::page(view, &row, &scope, position, size)?));
+        let Page { tags, manifests, deletions, next } = page.await?;
+        for items in [tags, manifests, deletions] {
+            self.sync_all(items).await?;
+        }
+        *self.page_size.lock() = scan::page_size(started.elapsed());
+        Ok(next)
     }
 
     async fn sync_all(&self, items: Vec<Item>) -> Result<(), Error> {
         self.target.usage.lock().clear();
-        let mut results = stream::iter(items).map(|item| self.sync(item).boxed()).buffer_unordered(CONCURRENT_ITEMS);
+        let mut results = stream::iter(items).map(|item| self.sync(item).boxed()).buffer_unordered(pipeline::DEPTH);
         while results.next().await.transpose()?.is_some() {}
         Ok(())
     }
@@ -210,7 +231,20 @@ impl Worker {
 
     /// After a failed request, tells an outage from a problem with that request. Waits while the whole target limits
     /// the rate, and shows that in the status. Returns true if such a limit has just ended.
+    ///
+    /// Items that fail together share one check.
     async fn check_health(&self) -> Result<bool, Error> {
+        let failed_at = clock::now();
+        let mut last = self.last_health_check.lock().await;
+        if let Some((_, was_limited)) = (*last).filter(|(passed_at, _)| *passed_at > failed_at) {
+            return Ok(was_limited);
+        }
+        let was_limited = self.await_health().boxed().await?;
+        *last = Some((clock::now(), was_limited));
+        Ok(was_limited)
+    }
+
+    async fn await_health(&self) -> Result<bool, Error> {
         let Target { context, row, progress, .. } = &self.target;
         let mut was_limited = false;
         let mut backoff = Backoff::new(FIRST_DELAY, OUTAGE_DELAY_MAX);

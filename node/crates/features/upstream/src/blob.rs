@@ -73,6 +73,16 @@ impl Client {
         })
     }
 
+    /// Like [`Client::has_blob`], but with one request if the blob is there.
+    #[boxed]
+    pub async fn still_has_blob(&self, name: &RepositoryName, digest: &Digest, size: u64) -> Result<bool, Error> {
+        match self.size_by_get(name, digest).await {
+            Ok(served) => Ok(served == size),
+            Err(error) if error.is_not_found() => Ok(false),
+            Err(_) => self.has_blob(name, digest, size).await,
+        }
+    }
+
     /// `None` if HEAD gives no credible size.
     async fn size_by_head(&self, name: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {
         if self.0.refuses_blob_heads.load(Ordering::Relaxed) {

@@ -17,6 +17,7 @@ use crate::endpoint::{Endpoint, NodeSettings, Secrets};
 use crate::error::{Denial, Error, ErrorKind};
 use crate::login::LoginSource;
 use crate::parse::{self, Challenge, RegistryUrl};
+use crate::slots::RequestSlots;
 use crate::throttle::{Class, Throttle};
 use crate::transport::{Request, Transport};
 use crate::usage::{Budget, Counters};
@@ -40,6 +41,8 @@ pub struct Client(pub(crate) Arc<Shared>, pub(crate) StaleReads, pub(crate) Purp
 pub(crate) enum Purpose {
     Use,
     Copy,
+    /// A copy whose requests wait for the [`RequestSlots`].
+    Mirror,
 }
 
 /// Whether a Longshore node without a quorum may answer. Other registries ignore this.
@@ -60,6 +63,7 @@ pub(crate) struct Shared {
     created: Instant,
     login_checked: Mutex<Option<Instant>>,
     pub(crate) throttle: Mutex<Throttle>,
+    pub(crate) slots: RequestSlots,
     /// The registry has refused the HEAD of a blob that it serves.
     pub(crate) refuses_blob_heads: AtomicBool,
     /// A response has shown that the registry is a Longshore cluster.
@@ -106,6 +110,7 @@ impl Client {
             created: clock::now(),
             login_checked: Mutex::default(),
             throttle: Mutex::default(),
+            slots: RequestSlots::new(),
             refuses_blob_heads: AtomicBool::new(false),
             is_longshore: AtomicBool::new(false),
             fastest_response: Mutex::new(Duration::MAX),
@@ -124,6 +129,12 @@ impl Client {
     #[must_use]
     pub fn for_copies(self) -> Client {
         Client(self.0, self.1, Purpose::Copy)
+    }
+
+    /// Like [`Client::for_copies`], for a caller that starts hundreds of requests at once. They wait for their turn.
+    #[must_use]
+    pub fn for_mirror(self) -> Client {
+        Client(self.0, self.1, Purpose::Mirror)
     }
 
     /// The normalized URL.

@@ -25,6 +25,7 @@ impl Client {
     /// Sends a request with a login for `scope`. Any status but 2xx is an error.
     pub(crate) fn send<'a>(&'a self, request: Request, scope: &'a str) -> BoxFuture<'a, Result<Response, Error>> {
         Box::pin(async move {
+            let _turn = if self.2 == Purpose::Mirror { Some(self.0.slots.acquire().await) } else { None };
             let window = if request.waits_for_limit { self.retry_window() } else { Duration::ZERO };
             let attempt = || self.exchange_in_time(request.clone(), scope);
             if request.method == Method::HEAD && request.waits_for_limit {
@@ -87,6 +88,7 @@ impl Client {
                     return Err(error);
                 }
                 self.count(|counters| counters.rate_limited += 1);
+                self.0.slots.record_limit();
                 let pause = error.retry_after.unwrap_or_default();
                 let since = throttle.lock().record_limit(class, scope, pause, clock::now());
                 (error, since)
@@ -112,7 +114,7 @@ impl Client {
         if self.1 == StaleReads::Refused && request.url.path().rsplit('/').nth(1) != Some("blobs") {
             request = request.linearizable();
         }
-        if self.2 == Purpose::Copy {
+        if self.2 != Purpose::Use {
             request = request.header(domain::site::COPY_HEADER, "1");
         }
         let probe_failure = self.learn_challenge().await?;

@@ -15,6 +15,7 @@
 //! transport, login       requests and redirects; passwords and credential helpers
 //! response               bounded bodies and error statuses
 //! endpoint, usage        settings; counters and the rate-limit budget
+//! slots                  limits the concurrent requests of a mirror
 //! throttle, chunking     pauses after a 429; the size of an upload's requests (no I/O)
 //! egress, well_known     address rules; the addresses of public registries
 //! parse                  parsers for everything that a registry sends (no I/O)
@@ -38,6 +39,7 @@ mod push;
 mod ranges;
 mod referrers;
 mod response;
+mod slots;
 mod throttle;
 mod transport;
 mod upload;

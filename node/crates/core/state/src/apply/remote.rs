@@ -56,6 +56,7 @@ impl ApplyContext<'_> {
             RemoteChange::Mirror(name, change) => self.change_mirror(name, *change)?,
             RemoteChange::ReportMirror(report) => self.record_mirror_report(report)?,
             RemoteChange::ReportSent(report) => self.record_sent(report)?,
+            RemoteChange::ReportSentBatch(batch) => self.record_sent_batch(batch)?,
             RemoteChange::Reseal { kind, name, before, sealed } => match kind {
                 RemoteKind::Upstream => {
                     self.reseal::<Upstream>(named(Space::Upstreams, name), before, sealed, |row| &mut row.remote)?;

@@ -4,7 +4,7 @@ use domain::event::Position;
 use domain::{Digest, NodeId, Reference, RepositoryName, Revision, Tag};
 
 use super::details::Details;
-use crate::level::{REMOTE_LEVEL, SAFETY_LEVEL};
+use crate::level::{REMOTE_LEVEL, SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};
 use crate::rows::{EvictionLimits, ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, Upstream};
 
 const CACHE_ACTOR_PREFIX: &str = "cache:";
@@ -87,6 +87,7 @@ pub enum RemoteChange {
     Mirror(String, WorkerChange),
     ReportMirror(MirrorReport),
     ReportSent(Box<SentReport>),
+    ReportSentBatch(SentBatch),
     /// Replaces sealed secrets after a key rotation, if they still equal `before`.
     Reseal {
         kind: RemoteKind,
@@ -178,6 +179,19 @@ pub struct SentReport {
     pub digests: Vec<Digest>,
 }
 
+/// Several [`SentReport`]s of one mirror, which are applied in their order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentBatch {
+    pub name: String,
+    pub fence: Revision,
+    pub records: Vec<(SentItem, Vec<Digest>)>,
+}
+
+impl SentBatch {
+    /// Part of format level 21.
+    pub const RECORDS_MAX: usize = 500;
+}
+
 /// The limits of an upstream, or the size limit of a retention policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EvictionRule {
@@ -235,7 +249,11 @@ impl WorkerChange {
 
 impl RemoteChange {
     pub(crate) fn level(&self) -> u32 {
-        if matches!(self, Self::SetRestoringImport(_) | Self::ReportSent(_)) { SAFETY_LEVEL } else { REMOTE_LEVEL }
+        match self {
+            Self::ReportSentBatch(_) => SAFE_DEFAULTS_LEVEL,
+            Self::SetRestoringImport(_) | Self::ReportSent(_) => SAFETY_LEVEL,
+            _ => REMOTE_LEVEL,
+        }
     }
 
     /// False for the changes that nodes propose by themselves.
@@ -252,6 +270,7 @@ impl RemoteChange {
             | Self::ReportImport(_)
             | Self::ReportMirror(_)
             | Self::ReportSent(_)
+            | Self::ReportSentBatch(_)
             | Self::Reseal { .. }
             | Self::Evict(_)
             | Self::AdvancePurge
@@ -296,6 +315,7 @@ impl RemoteChange {
             Self::Mirror(name, change) => (&format!("mirror.{}", change.verb()), name, Vec::new()),
             Self::ReportMirror(report) => ("mirror.report", &report.name, vec![("cursor", report.cursor.to_string())]),
             Self::ReportSent(report) => ("mirror.sent", &report.name, Vec::new()),
+            Self::ReportSentBatch(batch) => ("mirror.sent", &batch.name, Vec::new()),
             Self::Reseal { kind, name, .. } => (&format!("{kind}.reseal"), name, Vec::new()),
             Self::Evict(eviction) => {
                 ("evict", eviction.repository.as_str(), vec![("manifests", eviction.manifests.len().to_string())])

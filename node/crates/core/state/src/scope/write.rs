@@ -136,6 +136,7 @@ impl WriteScope {
             | RemoteChange::ReportImport(_)
             | RemoteChange::ReportMirror(_)
             | RemoteChange::ReportSent(_)
+            | RemoteChange::ReportSentBatch(_)
             | RemoteChange::Import(_, WorkerChange::Claim { .. })
             | RemoteChange::Mirror(_, WorkerChange::Claim { .. })
             | RemoteChange::AdvanceCleanup => Self::background(),

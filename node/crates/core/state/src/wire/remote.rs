@@ -7,8 +7,8 @@ use super::Error;
 use super::fields::{id, invalid_field, read_repository, read_tag};
 use crate::codec::{DecodeError, Field, Reader, Row, UNKNOWN_VERSION, Writer, impl_row};
 use crate::command::{
-    Eviction, EvictionRule, ImportReport, Ingest, MirrorReport, PassSummary, RemoteChange, SentItem, SentReport,
-    WorkerChange,
+    Eviction, EvictionRule, ImportReport, Ingest, MirrorReport, PassSummary, RemoteChange, SentBatch, SentItem,
+    SentReport, WorkerChange,
 };
 use crate::outcome::RemoteRefusal;
 use crate::rows::{
@@ -33,6 +33,7 @@ impl_row!(EvictionRule { prefix, limits });
 impl_row!(Eviction { repository, rule, last_use, manifests, blobs });
 impl_row!(SentItem { repository, target, reference });
 impl_row!(SentReport { name, fence, item, digests });
+impl_row!(SentBatch { name, fence, records });
 
 impl Field for Reference {
     fn write_field(&self, writer: &mut Writer) {
@@ -87,6 +88,7 @@ pub(super) fn change(value: &RemoteChange) -> log::RemoteChange {
         }
         RemoteChange::Evict(eviction) => ("", Change::EvictionRow(eviction.encode().into())),
         RemoteChange::ReportSent(report) => ("", Change::SentRow(report.encode().into())),
+        RemoteChange::ReportSentBatch(batch) => ("", Change::SentBatchRow(batch.encode().into())),
         RemoteChange::SetRestoringImport(row) => ("", Change::RestoringImportRow(row.encode().into())),
         RemoteChange::AdvancePurge => ("", Change::AdvancePurge(true)),
         RemoteChange::AdvanceCleanup => ("", Change::AdvanceCleanup(true)),
@@ -115,6 +117,7 @@ pub(super) fn read_change(log::RemoteChange { name, change }: log::RemoteChange)
         }
         Change::EvictionRow(raw) => RemoteChange::Evict(Box::new(read_row(&raw)?)),
         Change::SentRow(raw) => RemoteChange::ReportSent(Box::new(read_row(&raw)?)),
+        Change::SentBatchRow(raw) => RemoteChange::ReportSentBatch(read_row(&raw)?),
         Change::RestoringImportRow(raw) => RemoteChange::SetRestoringImport(Box::new(read_row(&raw)?)),
         Change::AdvancePurge(_) => RemoteChange::AdvancePurge,
         Change::AdvanceCleanup(_) => RemoteChange::AdvanceCleanup,

@@ -123,7 +123,12 @@ impl Pass {
         Ok(())
     }
 
-    fn handle_manifests<'a>(&'a self, scope: &'a Scope, source: RepositoryName, target: RepositoryName) -> Step<'a, ()> {
+    fn handle_manifests<'a>(
+        &'a self,
+        scope: &'a Scope,
+        source: RepositoryName,
+        target: RepositoryName,
+    ) -> Step<'a, ()> {
         Box::pin(async move {
             let result = self.retry(&|| Box::pin(self.prune_manifests(scope, &source, &target))).await;
             self.park(target.as_str(), "", result).map(drop)

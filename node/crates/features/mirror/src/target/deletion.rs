@@ -6,10 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use domain::media_type::{DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST};
 use domain::{Algorithm, Digest, Reference, RepositoryName, Tag, manifest};
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
+use runtime::pipeline;
 use serde_json::json;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use upstream::ErrorKind;
 
 use super::{Probe, Repository, is_blocked};
@@ -18,7 +20,11 @@ use crate::context::Error;
 use crate::image::referrers_subject;
 use crate::overwrite::RemoteValue;
 
-const CONCURRENT_TAGS: usize = 8;
+const CONCURRENT_TAGS: usize = 64;
+/// Few enough that a deletion follows its check without a long wait.
+const CONCURRENT_DELETIONS: usize = 64;
+/// The tags that point to a placeholder at one time.
+const PLACEHOLDERS_MAX: usize = 8;
 /// In a repository with more tags, those that the mirror maintains are assumed to be as it sent them.
 const RESOLVED_TAGS_MAX: usize = 1_000;
 const USED_MANIFESTS_MAX: usize = 1_000_000;
@@ -29,6 +35,17 @@ type Usage = Arc<OnceCell<HashSet<Digest>>>;
 
 /// The manifests that the target's tags reach. One batch of deletions reads them once for each repository.
 pub(crate) type UsageCache = Mutex<HashMap<RepositoryName, Usage>>;
+
+pub(super) struct DeletionSlots {
+    all: Semaphore,
+    placeholders: Semaphore,
+}
+
+impl DeletionSlots {
+    pub(super) fn new() -> DeletionSlots {
+        DeletionSlots { all: Semaphore::new(CONCURRENT_DELETIONS), placeholders: Semaphore::new(PLACEHOLDERS_MAX) }
+    }
+}
 
 /// The state at the target of something that was deleted here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,20 +71,34 @@ impl Repository<'_> {
         let mut cursor = None;
         let mut outcome = Ok(());
         while let Some(page) = self.ledger.next_deleted(&mut cursor).await? {
-            for reference in &page {
-                if !self.target.deletes {
-                    self.expire_record(reference).await?;
-                    continue;
+            // A manifest stays at the target while a tag there points to it.
+            let (tags, manifests): (Vec<_>, Vec<_>) = page.into_iter().partition(|it| matches!(it, Reference::Tag(_)));
+            for references in [tags, manifests] {
+                let mut deletions = Vec::new();
+                for reference in references {
+                    deletions.push(self.sync_deletion(reference));
                 }
-                match self.delete(reference).await {
-                    // Some registries refuse to delete a child before its index.
-                    Err(Error::Target(error)) if error.is_withheld() => outcome = Err(error.into()),
-                    Err(error @ Error::Image(_)) => outcome = Err(error),
-                    other => other.map(drop)?,
+                if let Some(refusal) = pipeline::try_run_all(deletions).await?.into_iter().flatten().next() {
+                    outcome = Err(refusal);
                 }
             }
         }
         outcome
+    }
+
+    /// Returns a refusal that concerns only this deletion.
+    fn sync_deletion(&self, reference: Reference) -> BoxFuture<'_, Result<Option<Error>, Error>> {
+        Box::pin(async move {
+            if !self.target.deletes {
+                return self.expire_record(&reference).boxed().await.map(|()| None);
+            }
+            match self.delete(&reference).await {
+                // Some registries refuse to delete a child before its index.
+                Err(Error::Target(error)) if error.is_withheld() => Ok(Some(error.into())),
+                Err(error @ Error::Image(_)) => Ok(Some(error)),
+                other => other.map(|_| None),
+            }
+        })
     }
 
     /// Without `--prune`, a record lasts as long as the tag's history or the trash entry.
@@ -165,6 +196,11 @@ impl Repository<'_> {
     }
 
     async fn delete(&self, reference: &Reference) -> Result<Verdict, Error> {
+        let _slot = self.target.deletion_slots.all.acquire().await;
+        self.delete_in_turn(reference).boxed().await
+    }
+
+    async fn delete_in_turn(&self, reference: &Reference) -> Result<Verdict, Error> {
         let verdict = self.check_ownership(reference).await?;
         if verdict == Verdict::InUse
             || self.target.context.confirm_claim(&self.target.row).await?.contains(self.local, reference)?
@@ -176,6 +212,8 @@ impl Repository<'_> {
                 Reference::Tag(tag) => self.delete_tag(tag).boxed().await,
                 Reference::Digest(digest) => self.delete_manifest(*digest).boxed().await,
             };
+            // Some registries delete a manifest with its tag, or blobs with their manifest.
+            self.target.presence.clear();
             result.map_err(advise_on_refusal)?;
             self.target.progress.lock().deleted += 1;
         }
@@ -198,6 +236,7 @@ impl Repository<'_> {
     /// manifest of its own and deletes that. Docker Hub refuses to delete a tagged manifest, so the tag may move back.
     async fn delete_tag_by_digest(&self, tag: &Tag) -> Result<(), Error> {
         let Repository { client, remote, target, .. } = self;
+        let _slot = target.deletion_slots.placeholders.acquire().await;
         let reference = Reference::Tag(tag.clone());
         let (digest, body) = placeholder(tag);
         let by_digest = Reference::Digest(digest);
@@ -238,7 +277,7 @@ impl Repository<'_> {
             Err(error) => return Err(error.into()),
         };
         if let Some(subject) = subject {
-            let _guard = self.target.referrers.lock().await;
+            let _guard = self.lock_referrers(subject.digest).await;
             self.client.remove_from_referrers_tag(&self.remote, &subject.digest, &digest).await?;
         }
         Ok(self.client.delete_manifest(&self.remote, &reference).await?)

@@ -2,7 +2,7 @@
 
 use super::{PROGRESS_BYTES_MAX, check_fence, check_prefix, check_unchanged};
 use crate::apply::{ApplyContext, ApplyError, check_limit};
-use crate::command::{MirrorReport, SentReport, WorkerChange};
+use crate::command::{MirrorReport, SentBatch, SentReport, WorkerChange};
 use crate::outcome::{LimitKind, RemoteRefusal};
 use crate::rows::{PushMirror, RemoteKind};
 use crate::table::events::event_log;
@@ -49,15 +49,26 @@ impl ApplyContext<'_> {
         Ok(self.state.put(named(Space::Mirrors, name), &row)?)
     }
 
-    /// Records are keyed by the revision of the first one, so a new mirror with the same name inherits none.
     pub(super) fn record_sent(&mut self, report: &SentReport) -> Result<(), ApplyError> {
-        let SentReport { name, fence, item, digests } = report;
-        check_limit(LimitKind::ReportChanges, digests.len(), SENT_DIGESTS_MAX)?;
+        let SentReport { name, fence, item, digests } = report.clone();
+        self.record_sent_batch(&SentBatch { name, fence, records: vec![(item, digests)] })
+    }
+
+    /// Records are keyed by the revision of the first one, so a new mirror with the same name inherits none.
+    pub(super) fn record_sent_batch(&mut self, batch: &SentBatch) -> Result<(), ApplyError> {
+        let SentBatch { name, fence, records } = batch;
+        check_limit(LimitKind::ReportChanges, records.len(), SentBatch::RECORDS_MAX)?;
+        for (_, digests) in records {
+            check_limit(LimitKind::ReportChanges, digests.len(), SENT_DIGESTS_MAX)?;
+        }
         check_fence(self.state.mirror(name)?.ok_or(NOT_FOUND)?.claim, *fence)?;
         let ledger = self.state.mirror_ledger(name)?.unwrap_or(self.index);
         self.state.put(named(Space::MirrorLedgers, name), &ledger)?;
-        let row = (!digests.is_empty()).then(|| SentRow(digests.clone()));
-        Ok(self.state.set(sent_key(ledger, item), row.as_ref())?)
+        for (item, digests) in records {
+            let row = (!digests.is_empty()).then(|| SentRow(digests.clone()));
+            self.state.set(sent_key(ledger, item), row.as_ref())?;
+        }
+        Ok(())
     }
 
     pub(super) fn record_mirror_report(&mut self, report: &MirrorReport) -> Result<(), ApplyError> {

@@ -1,4 +1,4 @@
-//! Pins the encodings of format levels 13 and 14.
+//! Pins the encodings of format levels 13, 14 and 21.
 
 use domain::digest::encode_hex;
 use domain::event::Position;
@@ -78,11 +78,13 @@ fn changes() -> [RemoteChange; 13] {
     ]
 }
 
-fn safety_changes() -> [RemoteChange; 2] {
+fn later_changes() -> [RemoteChange; 3] {
     let reference = Reference::parse("t").unwrap();
     let item = SentItem { repository: RepositoryName::parse("p/r").unwrap(), target: 2, reference };
     let report = SentReport { name: "a".into(), fence: Revision(1), item, digests: vec![Digest::Sha256([3; 32])] };
-    [RemoteChange::ReportSent(report.into()), RemoteChange::SetRestoringImport(Box::default())]
+    let records = vec![(report.item.clone(), report.digests.clone())];
+    let batch = RemoteChange::ReportSentBatch(SentBatch { name: "a".into(), fence: Revision(1), records });
+    [RemoteChange::ReportSent(report.into()), batch, RemoteChange::SetRestoringImport(Box::default())]
 }
 
 fn line(name: &str, message: &impl Message) -> String {
@@ -93,7 +95,7 @@ fn line(name: &str, message: &impl Message) -> String {
 #[test]
 fn commands_and_refusals_match_golden_bytes() {
     let mut lines = String::new();
-    for value in rows().into_iter().chain(changes()).chain(safety_changes()) {
+    for value in rows().into_iter().chain(changes()).chain(later_changes()) {
         lines += &line(&value.describe().0, &change(&value));
         assert_eq!(read_change(change(&value)), Ok(value));
     }

@@ -6,8 +6,8 @@ use domain::{NodeId, Reference, Revision};
 use super::{CommandGenerator, NAMES};
 use crate::apply::tests::fixture::{digest, put, repo, tag};
 use crate::command::{
-    AuthChange, Command, ImportReport, Ingest, MirrorReport, PassSummary, PutManifest, RemoteChange, SentItem,
-    SentReport, SetPrincipal, WorkerChange,
+    AuthChange, Command, ImportReport, Ingest, MirrorReport, PassSummary, PutManifest, RemoteChange, SentBatch,
+    SentItem, SentReport, SetPrincipal, WorkerChange,
 };
 use crate::level::{SAFE_DEFAULTS_LEVEL, SAFETY_LEVEL};
 use crate::rows::{Actions, EvictionLimits, Grant, ImportJob, ImportPhase, NameMap, PushMirror, RemoteKind, Upstream};
@@ -142,6 +142,11 @@ impl CommandGenerator {
                     if self.rng.one_in(2) { Reference::Tag(tag("v1")) } else { Reference::Digest(digest(100)) };
                 let item = SentItem { repository: repo("a"), target: self.rng.below(2) as u64, reference };
                 let digests = vec![digest(100); self.rng.below(4)];
+                if item.target == 1 && view.meta().unwrap().unwrap().format_level >= SAFE_DEFAULTS_LEVEL {
+                    let other = (SentItem { target: 0, ..item.clone() }, vec![digest(101)]);
+                    let records = vec![other, (item, digests)];
+                    return RemoteChange::ReportSentBatch(SentBatch { name, fence, records });
+                }
                 RemoteChange::ReportSent(Box::new(SentReport { name, fence, item, digests }))
             }
             _ => RemoteChange::Mirror(name, self.worker_change(view, fence)),

@@ -4,7 +4,10 @@ use domain::event::{Kind, Kinds, Position};
 use domain::{NodeId, Reference, Revision};
 
 use crate::apply::tests::fixture::{Fixture, digest, put, repo, tag};
-use crate::command::{Command, EventsChange, MirrorReport, RemoteChange, SentItem, SentReport, WorkerChange};
+use crate::command::{
+    Command, EventsChange, MirrorReport, RemoteChange, SentBatch, SentItem, SentReport, WorkerChange,
+};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::outcome::RemoteRefusal;
 use crate::rows::PushMirror;
 
@@ -75,4 +78,23 @@ fn sent_records_belong_to_one_mirror_and_target() {
     fixture.change(RemoteChange::SetMirror(same_name.into())).unwrap();
     assert_eq!(fixture.view().sent_digests("copy", &item).unwrap(), []);
     assert_eq!(fixture.clean_up(), 1);
+}
+
+#[test]
+fn batch_of_sent_records_needs_the_claim() {
+    let mut fixture = with_mirror();
+    let claim = WorkerChange::Claim { node: NodeId(1), replaces: Revision(fixture.index) };
+    fixture.change(RemoteChange::Mirror("copy".into(), claim)).unwrap();
+    let item = |name| SentItem { repository: repo("app"), target: 1, reference: Reference::Tag(tag(name)) };
+    let records = vec![(item("a"), vec![digest(100)]), (item("b"), vec![digest(101)]), (item("a"), Vec::new())];
+    let batch =
+        |fence| RemoteChange::ReportSentBatch(SentBatch { name: "copy".into(), fence, records: records.clone() });
+    let fence = Revision(fixture.index);
+    assert_eq!(batch(fence).level(), SAFE_DEFAULTS_LEVEL);
+
+    assert_eq!(fixture.change(batch(Revision(1))), Err(RemoteRefusal::StaleClaim));
+    assert_eq!(fixture.view().sent_digests("copy", &item("b")).unwrap(), []);
+    fixture.change(batch(fence)).unwrap();
+    assert_eq!(fixture.view().sent_digests("copy", &item("a")).unwrap(), []);
+    assert_eq!(fixture.view().sent_digests("copy", &item("b")).unwrap(), [digest(101)]);
 }
