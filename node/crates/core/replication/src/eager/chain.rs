@@ -17,6 +17,12 @@ const LEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Speeds are compared over this time plus [`PERIOD_ROUND_TRIPS`], which an unused link needs to reach its speed.
 const PERIOD_MIN: Duration = Duration::from_secs(2);
 const PERIOD_ROUND_TRIPS: u32 = 8;
+/// From the middle of a period on, a receiver is slow if it gets less than its source by this factor.
+const EARLY_SLOWNESS_FACTOR: u64 = 8;
+/// A source that has got fewer bytes than this is no measure yet.
+const EARLY_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// In bytes per second: 24 Mbit/s. Below this, another region gets a turn as the first, unless its link is measured.
+const DOUBTFUL_SPEED: f64 = 3e6;
 /// The assumed round trip to a receiver that answers its call, but not the pings.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -38,6 +44,7 @@ pub(super) struct Role {
 #[derive(Clone, Copy, Debug, Default)]
 struct Period {
     start: u64,
+    quarter: u64,
     middle: u64,
     /// The gain of the previous period.
     previous: u64,
@@ -119,6 +126,16 @@ impl Receiver {
     fn lags_behind(&self, source: &Receiver, total_of: &dyn Fn(NodeId) -> u64) -> bool {
         let [own, other] = [self, source].map(|it| total_of(it.node()).saturating_sub(it.period.total));
         self.period.is_comparable && self.acked < source.period.middle && own < source.period.pace.max(other) / 2
+    }
+
+    /// The same before the period has ended. `earlier` is what its source had at least a quarter of a period ago, so a
+    /// hop that has only started later does not count.
+    fn lags_far_behind(&self, source: &Receiver, earlier: u64, total_of: &dyn Fn(NodeId) -> u64) -> bool {
+        let [own, other] = [self, source].map(|it| total_of(it.node()).saturating_sub(it.period.total));
+        self.period.is_comparable
+            && self.acked < earlier
+            && other >= EARLY_BYTES_MIN
+            && own < other / EARLY_SLOWNESS_FACTOR
     }
 }
 
@@ -335,8 +352,9 @@ impl Chain {
         self.have(oldest) && (self.live().count() >= self.needed || !self.receivers.iter().any(is_left_behind))
     }
 
-    /// Compares the receivers once in each period, and changes at most one hop. `total_of` counts the bytes that a node
-    /// has acknowledged of all uploads. Returns a node that other uploads should avoid too.
+    /// Compares the receivers once in each period, and changes at most one hop. A clear case ends the period early.
+    /// `total_of` counts the bytes that a node has acknowledged of all uploads. Returns a node that other uploads
+    /// should avoid too.
     pub(super) fn review(
         &mut self,
         now: Instant,
@@ -348,17 +366,25 @@ impl Chain {
         if now == self.period_began {
             self.receivers.iter_mut().for_each(|receiver| receiver.period.total = total_of(receiver.node()));
         }
-        if now <= self.period_began + period / 2 {
-            self.receivers.iter_mut().for_each(|receiver| receiver.period.middle = receiver.acked);
+        let elapsed = now.saturating_duration_since(self.period_began);
+        if elapsed <= period / 4 {
+            self.receivers.iter_mut().for_each(|receiver| receiver.period.quarter = receiver.acked);
         }
-        if now < self.period_began + period {
+        if elapsed <= period / 2 {
+            self.receivers.iter_mut().for_each(|receiver| receiver.period.middle = receiver.acked);
             return None;
         }
-        let lagging = Vec::from_iter(self.live().filter_map(|receiver| {
-            let source = self.get(receiver.role?.source?).filter(|source| receiver.lags_behind(source, total_of))?;
-            Some((source, receiver))
-        }));
-        let remedy = self.slow_first_hop().or_else(|| lagging.iter().find_map(|(source, it)| self.remedy(source, it)));
+        let is_early = elapsed < period;
+        let remedy = self.find_remedy(|source, receiver| {
+            if !is_early {
+                return receiver.lags_behind(source, total_of);
+            }
+            let earlier = if elapsed < period * 3 / 4 { source.period.quarter } else { source.period.middle };
+            receiver.lags_far_behind(source, earlier, total_of)
+        });
+        if is_early && remedy.is_none() {
+            return None;
+        }
         let slow = remedy.and_then(|remedy| self.apply(remedy, now));
         self.assign(distances, now);
         self.period_began = now;
@@ -367,16 +393,35 @@ impl Chain {
             let pace = total.saturating_sub(receiver.period.total).max(receiver.period.pace / 4 * 3);
             let start = receiver.acked;
             let is_comparable = receiver.is_live();
-            receiver.period = Period { start, middle: start, previous: receiver.gain(), total, pace, is_comparable };
+            receiver.period =
+                Period { start, quarter: start, middle: start, previous: receiver.gain(), total, pace, is_comparable };
         }
         slow
     }
 
+    /// `lags` takes a source and its receiver.
+    fn find_remedy(&self, lags: impl Fn(&Receiver, &Receiver) -> bool) -> Option<Remedy> {
+        self.slow_first_hop().or_else(|| {
+            self.live().find_map(|receiver| {
+                let source = self.get(receiver.role?.source?).filter(|source| lags(source, receiver))?;
+                self.remedy(source, receiver)
+            })
+        })
+    }
+
     /// The first receiver has no source to be compared with, so only the measured speeds of the links can show this.
+    /// Another receiver has about the same bytes, so measuring its link costs no second copy.
     fn slow_first_hop(&self) -> Option<Remedy> {
         let first = self.live().next().filter(|first| !first.is_behind)?;
         let all = Vec::from_iter(self.live().map(|receiver| receiver.candidate));
-        first.candidate.is_outrun(&all).then(|| Remedy::MoveReceiver(first.node(), None))
+        if first.candidate.is_outrun(&all) {
+            return Some(Remedy::MoveReceiver(first.node(), None));
+        }
+        let is_rival = |other: &Receiver| !other.candidate.is_sibling && other.handicap() == first.handicap();
+        let has_rival = self.live().skip(1).any(is_rival);
+        let is_doubtful = first.candidate.speed.is_some_and(|speed| speed < DOUBTFUL_SPEED);
+        let is_any_measured = all[1..].iter().any(|other| other.speed.is_some());
+        (is_doubtful && has_rival && !is_any_measured).then(|| Remedy::TryAnother(first.node()))
     }
 
     /// Either end can make a hop slow. The receiver moves first. The source moves if its next receiver is slow too, or
@@ -412,6 +457,10 @@ impl Chain {
                 self.update(node, |receiver| receiver.is_behind = true);
                 Some(node)
             }
+            Remedy::TryAnother(node) => {
+                self.update(node, |receiver| receiver.is_behind = true);
+                None
+            }
             Remedy::MoveSource { node, is_confirmed } => {
                 self.update(node, |receiver| receiver.is_slow_source = true);
                 is_confirmed.then_some(node)
@@ -427,6 +476,8 @@ enum Remedy {
     Drop(NodeId),
     /// With its source, unless that is the origin.
     MoveReceiver(NodeId, Option<NodeId>),
+    /// The first receiver is slow, or the origin's uplink is.
+    TryAnother(NodeId),
     MoveSource {
         node: NodeId,
         is_confirmed: bool,

@@ -28,6 +28,10 @@ struct Outcome {
     sent: u64,
 }
 
+fn per_second(bytes_per_tick: u64) -> f64 {
+    bytes_per_tick as f64 / TICK.as_secs_f64()
+}
+
 fn upload(receivers: u64, needed: usize) -> Upload {
     let near = Candidate { round_trip: Some(Duration::from_millis(100)), ..Candidate::default() };
     let groups = (1..=receivers).map(|node| vec![NodeId(node)]).collect();
@@ -65,7 +69,7 @@ impl Upload {
             for (from, to, before, step) in steps {
                 self.chain.record_ack(NodeId(to), before + step, if from == 0 { 10 * step } else { 0 });
                 if from == 0 {
-                    self.candidates[to as usize - 1].speed = Some(uplink(0).min(pair(0, to)) as f64);
+                    self.candidates[to as usize - 1].speed = Some(per_second(uplink(0).min(pair(0, to))));
                 }
                 outcome.sent += if from == 0 { step } else { 0 };
                 outcome.finished[to as usize - 1] = (before + step == SIZE).then_some(tick);
@@ -110,9 +114,32 @@ fn region_that_receives_slowly_or_not_at_all_delays_the_others_for_seconds() {
 #[test]
 fn slow_first_region_moves_back_if_another_link_is_known_to_be_faster() {
     let mut upload = upload(4, 2);
-    upload.candidates[2].speed = Some(FAST as f64);
+    upload.candidates[2].speed = Some(per_second(FAST));
     upload.run(|_| FAST, |_, to| if to == 1 { SLOW } else { FAST }).assert_finished(1, 32);
     assert_eq!(upload.slow, [1]);
+}
+
+#[test]
+fn very_slow_region_is_bypassed_before_a_period_has_ended() {
+    // A period has 12 ticks, and each hop adds one.
+    for slow in [2, 3] {
+        upload(4, 2).run(|_| FAST, |_, to| if to == slow { SLOW } else { FAST }).assert_finished(slow as usize, 10);
+    }
+}
+
+#[test]
+fn slow_first_region_gives_way_to_one_whose_link_is_not_measured() {
+    let outcome = upload(4, 2).run(|_| FAST, |_, to| if to == 1 { SLOW } else { FAST });
+    outcome.assert_finished(1, 16);
+    assert!(outcome.sent <= SIZE + FAST, "{}", outcome.sent);
+}
+
+#[test]
+fn slow_origin_tries_one_other_region_and_blames_none() {
+    let mut upload = upload(4, 2);
+    upload.run(|node| if node == 0 { SLOW } else { FAST }, |_, _| FAST);
+    assert_eq!(upload.candidates.iter().filter(|candidate| candidate.speed.is_some()).count(), 2);
+    assert!(upload.slow.is_empty(), "{:?}", upload.slow);
 }
 
 #[test]
