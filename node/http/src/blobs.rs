@@ -16,7 +16,7 @@ use registry::blob::{BlobInfo, ReadError};
 use registry::{AsOf, Consistency, ReadFault};
 use state::view::Extent;
 
-use super::byteranges::{MultipartLayout, content_range, merge_ranges};
+use super::byteranges::{MultipartLayout, content_range, merge_ranges, merge_remote_ranges};
 use super::error::{ApiError, HttpResult};
 use super::rate_limit::{Charge, ClientLimiter};
 use super::{RequestContext, access, blocks, caching, header_names, headers, ollama, parse_digest};
@@ -199,14 +199,15 @@ async fn multipart_response(
     blob: BlobInfo,
     ranges: &[ByteRange],
 ) -> HttpResult {
-    let spans = merge_ranges(ranges, 0);
+    let is_local = request.registry().blobs().is_local(digest);
+    let spans = if is_local { merge_ranges(ranges, 0) } else { merge_remote_ranges(ranges) };
     let Some((layout, first)) = MultipartLayout::new(&digest, blob.row.size, ranges).zip(spans.first()) else {
         return full_response(request, name, response, digest, blob).await;
     };
     let blobs = request.cache().blobs().clone();
     let name = name.clone();
     // Each range from another region takes a round trip, so several are opened together.
-    let ahead = if request.registry().blobs().is_local(digest) { 1 } else { REMOTE_RANGES_MAX };
+    let ahead = if is_local { 1 } else { REMOTE_RANGES_MAX };
     let first = blobs.read(&name, digest, blob.row.clone(), *first).await?;
     let rest = stream::iter(spans.clone()).skip(1).map(move |span| {
         let (blobs, name, row) = (blobs.clone(), name.clone(), blob.row.clone());

@@ -13,6 +13,10 @@ use http::{Response, StatusCode, header};
 
 /// Each range that starts before the end of its predecessor may read and verify the same chunk again.
 const BACKWARD_RANGES_MAX: usize = 128;
+/// A larger gap between two ranges is not worth sending between regions.
+const REMOTE_GAP_BYTES_MAX: u64 = 64 * 1024;
+/// The round trips for more spans would take longer than the bytes between them.
+const REMOTE_SPANS_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MultipartLayout {
@@ -79,6 +83,16 @@ pub(super) fn merge_ranges(ranges: &[ByteRange], gap_chunks_max: u64) -> Vec<Byt
     let is_near = |a: &ByteRange, b: &ByteRange| {
         a.end <= b.start && (b.start / chunk_bytes).saturating_sub(a.end.div_ceil(chunk_bytes)) <= gap_chunks_max
     };
+    merge_by(ranges, is_near)
+}
+
+/// The spans in which to read ranges from another region. Its nodes can send a range without the rest of its chunk.
+pub(super) fn merge_remote_ranges(ranges: &[ByteRange]) -> Vec<ByteRange> {
+    let spans = merge_by(ranges, |a, b| b.start.checked_sub(a.end).is_some_and(|gap| gap <= REMOTE_GAP_BYTES_MAX));
+    if spans.len() <= REMOTE_SPANS_MAX { spans } else { merge_ranges(ranges, 0) }
+}
+
+fn merge_by(ranges: &[ByteRange], is_near: impl Fn(&ByteRange, &ByteRange) -> bool) -> Vec<ByteRange> {
     ranges.chunk_by(is_near).map(|group| ByteRange { start: group[0].start, end: group[group.len() - 1].end }).collect()
 }
 
@@ -155,6 +169,15 @@ mod tests {
         let ranges = [range(0, 1), range(5, 6), range(2 * chunk - 1, 2 * chunk), far, range(2, 3)];
         assert_eq!(merge_ranges(&ranges, 0), [range(0, 2 * chunk), far, range(2, 3)]);
         assert_eq!(merge_ranges(&ranges, u64::MAX), [range(0, far.end), range(2, 3)]);
+    }
+
+    #[test]
+    fn sparse_ranges_from_another_region_are_read_separately() {
+        let spans = |count: u64, step: u64| {
+            merge_remote_ranges(&Vec::from_iter((0..count).map(|index| range(index * step, index * step + 100)))).len()
+        };
+        let chunk = HASH_CHUNK_BYTES as u64;
+        assert_eq!([spans(31, chunk), spans(31, 1000), spans(1000, chunk)], [31, 1, 1]);
     }
 
     #[test]

@@ -82,14 +82,17 @@ async fn small_ranges_outside_the_placement_bring_little_more_than_their_bytes()
     let ranges = Vec::from_iter(starts.map(|start| start..start + 50_000));
     let specs = Vec::from_iter(ranges.iter().map(|range| format!("{}-{}", range.start, range.end - 1)));
     let request = HttpRequest::new(Method::GET, format!("/v2/cold/blobs/{}", layer.digest()));
-    let before = cluster.links().bytes_into("virginia");
-    let response = cluster.at(1).send(request.header("range", format!("bytes={}", specs.join(",")))).await.unwrap();
-    let crossed = cluster.links().bytes_into("virginia") - before;
-    for range in ranges {
-        let expected = layer.slice(range);
-        assert!(response.body.windows(expected.len()).any(|window| window == expected));
+    let request = request.header("range", format!("bytes={}", specs.join(",")));
+    for attempt in 1..=2 {
+        let before = cluster.links().bytes_into("virginia");
+        let response = cluster.at(1).send(request.clone()).await.unwrap();
+        let crossed = cluster.links().bytes_into("virginia") - before;
+        for range in &ranges {
+            let expected = layer.slice(range.clone());
+            assert!(response.body.windows(expected.len()).any(|window| window == expected));
+        }
+        assert!(crossed < 3 * MIB, "{crossed} bytes crossed for {} in request {attempt}", response.body.len());
     }
-    assert!(crossed < 3 * MIB, "{crossed} bytes crossed for {}", response.body.len());
     cluster.finish().await;
 }
 

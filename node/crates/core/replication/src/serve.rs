@@ -19,7 +19,7 @@ use crate::model::recent::RecentSet;
 use sketches::SketchSessions;
 
 pub(crate) mod background;
-mod direct;
+pub(crate) mod direct;
 mod follower;
 pub(crate) mod presign;
 pub(crate) mod reader;
@@ -70,8 +70,8 @@ pub(crate) struct ServeState {
     pub(crate) background_slots: Arc<Semaphore>,
     /// Limits the reads of running uploads, which last as long as their clients take.
     relay_slots: Arc<Semaphore>,
-    /// The chunks of which a client has read a slice from a holder.
-    sliced_chunks: RecentSet<(Digest, u64)>,
+    /// The slices that clients have read from a holder: the blob, the chunk, and a number for each slice of that chunk.
+    sliced_chunks: RecentSet<(Digest, u64, u64)>,
     /// Open anti-entropy sessions.
     sketches: SketchSessions,
     scrub_progress: Arc<Mutex<ScrubProgress>>,

@@ -24,6 +24,9 @@ use crate::peers::failover::Failover;
 use crate::peers::network::{RemoteRead, SourceError};
 use crate::peers::wire::ReadRequest;
 
+/// The slices of one chunk that cross before the whole chunk does.
+pub(crate) const SLICES_MAX: u64 = 8;
+
 /// One client's direct read. Each client retries for itself, because one whose response has begun waits longer.
 pub(super) struct DirectReader {
     reader: BlobReader,
@@ -75,8 +78,8 @@ impl DirectReader {
     }
 }
 
-/// Reads the start of a small range, without the rest of its chunk. `None` if whole chunks should be read: a second
-/// reader of a chunk shows that more may follow, and they can share only whole ones.
+/// Reads the start of a small range, without the rest of its chunk. `None` if whole chunks should be read: once
+/// the slices of a chunk have cost as much as the chunk, more readers may follow, and they can share only whole ones.
 pub(super) async fn read_slice(
     shared: &Arc<ServeState>,
     digest: Digest,
@@ -86,10 +89,11 @@ pub(super) async fn read_slice(
     let index = range.start / CHUNK_BYTES;
     let chunk = ByteRange { start: index * CHUNK_BYTES, end: blob.size.min((index + 1) * CHUNK_BYTES) };
     let slice = ByteRange { end: range.end.min(chunk.end), ..range };
-    if slice.bytes() > chunk.bytes() / 2
+    let slices_max = (chunk.bytes() / slice.bytes().max(1)).min(SLICES_MAX);
+    if slices_max < 2
         || range.bytes() > CHUNK_BYTES
         || blob.size <= CHUNK_BYTES
-        || !shared.sliced_chunks.insert((digest, index))
+        || !(0..slices_max).any(|number| shared.sliced_chunks.insert((digest, index, number)))
     {
         return None;
     }

@@ -6,8 +6,9 @@ use consensus::ChannelClass;
 use domain::{ByteRange, ReplicaId};
 use futures_util::StreamExt;
 
+use crate::serve::direct::SLICES_MAX;
 use crate::serve::reader;
-use crate::tests::fetch::{MIB, collect, content, read, two_nodes};
+use crate::tests::fetch::{MIB, collect, content, read, received, two_nodes};
 use crate::tests::harness::{Node, TestCluster};
 
 /// Exceeds both the HTTP/2 connection window and a holder's concurrent read limit.
@@ -82,4 +83,21 @@ async fn holder_that_omits_small_blob_is_tried_only_once() {
     assert!(counts.iter().sum::<usize>() > 0, "the nearest holder was tried first");
     // One request makes two lookups: one for the replica, and one to check whether it is being fetched.
     assert!(counts.iter().all(|times| *times <= 2), "{counts:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_small_range_crosses_without_its_chunk_until_that_is_cheaper() {
+    let (cluster, a, b) = two_nodes().await;
+    let bytes = content(12 * MIB, 37);
+    let (digest, blob) = a.push(&cluster, &bytes).await;
+    let range = 10 * MIB..10 * MIB + 4096;
+    let read_range = async || {
+        assert!(read(&b, digest, &blob, range.start, range.end).await.unwrap() == bytes[range.clone()]);
+    };
+    for _ in 0..SLICES_MAX {
+        read_range().await;
+    }
+    assert!(received(&b, 1) < MIB as u64, "{} bytes crossed", received(&b, 1));
+    read_range().await;
+    assert!(received(&b, 1) > MIB as u64, "further readers share the whole chunk");
 }
