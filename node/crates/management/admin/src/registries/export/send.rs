@@ -23,9 +23,11 @@ use crate::local::export_activity::Run;
 
 /// A client that reads nothing for this long loses its slot.
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
-/// Blobs up to this size are read concurrently, because the latency of a bucket or another region dominates.
+/// Blobs up to this size are sent before the others.
 const SMALL_BLOB_BYTES: u64 = 1 << 20;
-const SMALL_BLOB_CONCURRENCY: usize = 8;
+/// The blobs that are opened together, because each takes a round trip to a bucket or another region.
+const GROUP_BLOBS_MAX: usize = 32;
+const GROUP_BYTES_MAX: u64 = 32 << 20;
 
 type Chunks = BoxStream<'static, Result<Bytes, FetchError>>;
 
@@ -66,6 +68,24 @@ pub(super) fn without_content(plan: &Plan, options: &Options) -> Vec<ExportPart>
     [vec![summary_part(plan)], inventory.unwrap_or_default(), vec![summary_part(plan)]].concat()
 }
 
+/// A blob above the limit of a group is alone in its own.
+fn group_by_size<T>(blobs: Vec<T>, size_of: impl Fn(&T) -> u64) -> Vec<Vec<T>> {
+    let mut groups: Vec<Vec<T>> = Vec::new();
+    let mut bytes = 0;
+    for blob in blobs {
+        let size = size_of(&blob);
+        bytes += size;
+        match groups.last_mut() {
+            Some(group) if group.len() < GROUP_BLOBS_MAX && bytes <= GROUP_BYTES_MAX => group.push(blob),
+            _ => {
+                groups.push(vec![blob]);
+                bytes = size;
+            }
+        }
+    }
+    groups
+}
+
 fn fetch_error(error: &FetchError, options: &Options) -> Error {
     let option = options.allow_incomplete_syntax;
     let hint = format!("check `cluster-cli status`, then repeat the export; {option} skips unreadable blobs");
@@ -98,8 +118,9 @@ impl Sender {
         }
         self.send_blobs(&mut plan, &partial).await?;
         self.send_manifests(&mut plan).await?;
-        for group in small.chunks(SMALL_BLOB_CONCURRENCY).chain(large.chunks(1)) {
-            self.send_blobs(&mut plan, group).await?;
+        let groups = group_by_size([small, large].concat(), |digest| plan.blobs[digest].size);
+        for group in groups {
+            self.send_blobs(&mut plan, &group).await?;
         }
         let summary = summary_part(&plan);
         let rendering = runtime::spawn_blocking(move || {
@@ -167,5 +188,17 @@ impl Sender {
         };
         let first = rest.try_next().await?.unwrap_or_default();
         Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blobs_are_opened_together_up_to_a_count_and_a_size() {
+        let sizes = [vec![1; 40], vec![GROUP_BYTES_MAX + 1], vec![GROUP_BYTES_MAX / 2; 3]].concat();
+        let groups = group_by_size(sizes, |size| *size);
+        assert_eq!(Vec::from_iter(groups.iter().map(Vec::len)), [32, 8, 1, 2, 1]);
     }
 }
