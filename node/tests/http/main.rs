@@ -11,6 +11,7 @@ mod blob_api;
 mod blocks;
 mod client;
 mod cluster;
+mod concurrent_copies;
 mod consent;
 mod console;
 mod corruption;

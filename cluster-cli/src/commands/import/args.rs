@@ -183,7 +183,7 @@ pub(crate) struct ImportStart {
     /// Run the import in this region. Default: the cluster chooses
     #[arg(long, value_name = "REGION", value_parser = region_name)]
     via: Option<RegionName>,
-    /// Number of images to copy concurrently, at most 128. Default: 32
+    /// Number of images to copy concurrently, at most 128. It also limits the requests for their parts. Default: 32
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     concurrency: Option<u32>,
     /// Also create the accounts of this htpasswd file, like `user import`

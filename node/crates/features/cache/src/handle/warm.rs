@@ -33,7 +33,7 @@ const BLOBS_MAX: usize = 10_000;
 const PLATFORMS_MAX: usize = 64;
 /// Leaves a quarter of an upstream's downloads to clients.
 const FAST: Concurrency = Concurrency { manifests: 96, small_blobs: 96 };
-/// For an upstream that has refused that many requests.
+/// For a second attempt, if the upstream or this cluster has not kept up.
 const CAUTIOUS: Concurrency = Concurrency { manifests: 1, small_blobs: LARGE_BLOBS_MAX };
 const LARGE_BLOBS_MAX: u32 = 4;
 /// How often one manifest or blob waits for a rate limit.
@@ -154,11 +154,7 @@ impl Handle {
         let root = self.warm_manifest(source, reference).await?;
         match Box::pin(self.warm_parts(source, root.clone(), wanted.clone(), FAST)).await {
             // What has arrived is stored, so the second attempt fetches only the rest.
-            Err(OperationError::Remote(error))
-                if matches!(error.kind, ErrorKind::RateLimited | ErrorKind::Unavailable) =>
-            {
-                Box::pin(self.warm_parts(source, root, wanted, CAUTIOUS)).await
-            }
+            Err(error) if may_come_from_load(&error) => Box::pin(self.warm_parts(source, root, wanted, CAUTIOUS)).await,
             result => result,
         }
     }
@@ -315,6 +311,14 @@ impl Handle {
                 source.repository
             ))),
         }
+    }
+}
+
+/// A manifest whose write is slow counts as not stored, which is a conflict.
+fn may_come_from_load(error: &OperationError) -> bool {
+    match error {
+        OperationError::Remote(error) => matches!(error.kind, ErrorKind::RateLimited | ErrorKind::Unavailable),
+        other => matches!(other, OperationError::Conflict(_)),
     }
 }
 
