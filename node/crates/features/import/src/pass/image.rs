@@ -3,8 +3,8 @@
 //! The children of an index are copied concurrently, and so are the referrers.
 
 use std::collections::HashSet;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use domain::manifest::Child;
 use domain::media_type::is_schema1;
@@ -19,6 +19,7 @@ use remotes::walk::{LimitExceeded, Limits, Walk};
 use runtime::pipeline;
 use state::outcome::RemoteRefusal;
 use state::rows::{ImageParts, TagOwnership, TagRow};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::document::Document;
@@ -47,7 +48,7 @@ struct ImageCopy<'a> {
     first: &'a OnceLock<Document>,
     /// When the tag was pushed to the source. It also dates the parts that have no time of their own.
     modified_ms: Option<u64>,
-    walk: Walk<PartOutcome>,
+    walk: OnceLock<Walk<PartOutcome>>,
     blob_slots: TransferSlots,
     referrers: Mutex<Referrers>,
     /// A failure that ends this attempt. No further manifest is fetched, but running downloads finish.
@@ -115,7 +116,7 @@ pub(super) async fn visit(
         repository,
         first,
         modified_ms: entry.modified_ms,
-        walk: Walk::new(LIMITS, pass.manifest_slots.clone()),
+        walk: OnceLock::new(),
         blob_slots: TransferSlots::new(SMALL_BLOBS_MAX, LARGE_BLOBS_MAX),
         referrers: Mutex::default(),
         interruption: OnceLock::new(),
@@ -137,6 +138,15 @@ pub(super) async fn visit(
 }
 
 impl ImageCopy<'_> {
+    /// Created after the image's first response, which says whether the source rations its pulls. Concurrent children
+    /// would then use up the part that is reserved for clients.
+    fn walk(&self) -> &Walk<PartOutcome> {
+        self.walk.get_or_init(|| {
+            let is_rationed = self.pass.source.has_pull_budget();
+            Walk::new(LIMITS, if is_rationed { Arc::new(Semaphore::new(0)) } else { self.pass.manifest_slots.clone() })
+        })
+    }
+
     /// Returns `None` if there is nothing to copy. A referrer comes with the subject for which it is listed.
     fn prepare<'a>(&'a self, reference: &'a Reference, subject: Option<Digest>) -> Step<'a, Option<Prepared>> {
         Box::pin(async move {
@@ -400,7 +410,7 @@ impl ImageCopy<'_> {
         Box::pin(async move {
             // An index has thousands of these futures, so the large one is allocated only in its turn.
             let work = async { self.unless_interrupted(self.copy_child(digest, depth)).await };
-            self.walk.visit(digest, depth, work).await?
+            self.walk().visit(digest, depth, work).await?
         })
     }
 
@@ -453,7 +463,7 @@ impl ImageCopy<'_> {
         let mut referrers = self.referrers.lock();
         for referrer in listed.into_iter().map(Reference::Digest).chain(attached) {
             if referrers.known.insert((referrer.clone(), subject)) {
-                self.walk.count()?;
+                self.walk().count()?;
                 referrers.pending.push((referrer, subject));
             }
         }
@@ -484,10 +494,10 @@ impl ImageCopy<'_> {
     fn visit_referrer(&self, referrer: Reference, subject: Digest) -> Step<'_, ()> {
         Box::pin(async move {
             let work = async { self.unless_interrupted(self.copy_referrer(referrer.clone(), subject)).await };
-            let result = self.walk.visit_root(work).await;
+            let result = self.walk().visit_root(work).await;
             let target = self.repository.target.as_str();
             match result {
-                Err(Failure::Missing(reason) | Failure::Permanent(reason)) if !self.walk.is_exhausted() => {
+                Err(Failure::Missing(reason) | Failure::Permanent(reason)) if !self.walk().is_exhausted() => {
                     self.pass.report_failure(target, &referrer.to_string(), &format!("referrer: {reason}"));
                     Ok(())
                 }
