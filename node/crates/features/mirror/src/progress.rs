@@ -99,7 +99,7 @@ impl Progress {
     pub(crate) fn start_full_sync_if_due(&mut self, resyncs: u64, overwriting_sync: Option<u64>, now_ms: u64) {
         let is_due = self.is_full_sync_due || clock::age_ms(self.synced_at_ms, now_ms) >= FULL_SYNC_INTERVAL_MS;
         if self.resyncs != resyncs || (is_due && self.scan.is_none()) {
-            // That takes two requests per blob, so neither the first nor the daily full sync does it.
+            // That takes a request for each blob, so neither the first nor the daily full sync does it.
             self.checks_blobs = self.resyncs != resyncs && resyncs > 1;
             self.is_overwriting = self.resyncs != resyncs && overwriting_sync == Some(resyncs);
             (self.scan, self.resyncs) = (Some(ScanPosition::Start), resyncs);

@@ -249,6 +249,9 @@ impl Repository<'_> {
         } else {
             let known_refusal = target.tag_deletion_refusals.lock().get(self.local).cloned();
             known_refusal.map_or(Ok(()), Err)?;
+            if !self.ledger.sent(&reference)?.contains(&original.digest) {
+                return Err(Error::Image(format!("the tag has moved at the target, so it stays; {REFUSAL_ADVICE}")));
+            }
             // This fails if the target allows no deletion at all.
             client.delete_manifest(remote, &by_digest).await?;
             client.put_manifest(remote, &reference, OCI_INDEX, body).await?;
