@@ -1,5 +1,6 @@
 //! Client for the admin API: failover between endpoints, deadlines and error conversion.
 
+pub(crate) mod batch;
 pub(crate) mod connect;
 pub(crate) mod consent;
 pub(crate) mod dry_run;
@@ -9,6 +10,7 @@ pub(crate) mod older_node;
 pub(crate) mod omitted;
 mod placement;
 mod plaintext;
+mod pool;
 pub(crate) mod registry;
 pub(crate) mod required_role;
 pub(crate) mod secrets;
@@ -26,6 +28,7 @@ use proto::admin::{AdminClient, Change, ClusterStatusRequest, NodeStatusRequest,
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
+use self::batch::OnRefusal;
 use self::connect::connect;
 use self::wire::{cluster_from_wire, node_from_wire};
 use crate::cluster::{Cluster, Node};
@@ -87,11 +90,14 @@ pub(crate) struct Endpoints {
     /// Changes are sent without a check of their risks.
     #[arg(skip)]
     has_consent: bool,
+    /// The call is a batch.
+    #[arg(skip)]
+    is_batching: bool,
 }
 
 impl Endpoints {
     pub(crate) fn new(list: Vec<String>) -> Self {
-        Endpoints { list, verbose: true, has_consent: false }
+        Endpoints { list, verbose: true, has_consent: false, is_batching: false }
     }
 
     /// Suppresses failover messages, for commands that poll.
@@ -130,10 +136,10 @@ impl Endpoints {
         Ok(slot.into_inner().expect("a successful attempt stores its response"))
     }
 
-    /// The risks of a change, from a dry run.
+    /// The risks of independent changes, from their dry runs.
     pub(crate) async fn risks<Q: Clone, T>(
         &self,
-        request: &Q,
+        requests: &[Q],
         rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
     ) -> Result<Vec<Risk>, Failure> {
         let plan = async |client: &Client, request| {
@@ -141,8 +147,26 @@ impl Endpoints {
             rpc(&client, request).await?;
             Ok(client.change().cloned().unwrap_or_default())
         };
-        let plan = self.call(CallOptions { is_write: false, ..WRITE }, request, plan).await?;
-        Ok(consent::reported(&plan.risks, plan.classified))
+        let mut risks = Vec::new();
+        for plan in self.call_all(CallOptions { is_write: false, ..WRITE }, OnRefusal::Stop, requests, plan).await {
+            let plan: Change = plan?;
+            risks.extend(consent::reported(&plan.risks, plan.classified));
+        }
+        Ok(risks)
+    }
+
+    /// The keys of the risks that a call accepts before it has a plan. `None` accepts all.
+    fn accepted_at_first(&self, options: CallOptions) -> Option<Vec<u64>> {
+        (options.is_write && !self.has_consent && !consent::is_given()).then(Vec::new)
+    }
+
+    /// Passes on what a node says about a change that it has made.
+    fn report_change(&self, change: Option<&Change>) {
+        if let Some(change) = change.filter(|_| self.verbose) {
+            change.replaced.iter().for_each(|line| errln!("changed {}", escape(line)));
+            warn(change.warnings.iter().map(|warning| &warning.text));
+        }
+        unapplied::record(change);
     }
 
     /// Runs a call, and returns the node's identity if it was authenticated. A change is repeated with the user's
@@ -153,7 +177,7 @@ impl Endpoints {
         options: CallOptions,
         attempt: &dyn Fn(Client) -> Attempt<'a>,
     ) -> Result<Option<connect::AuthenticatedNode>, Failure> {
-        let mut accepted = (options.is_write && !self.has_consent && !consent::is_given()).then(Vec::new);
+        let mut accepted = self.accepted_at_first(options);
         for _ in 0..PLANS_MAX {
             match self.send_once(options, &accepted, attempt).await? {
                 Sent::Done(authenticated) => return Ok(authenticated),
@@ -179,7 +203,7 @@ impl Endpoints {
         for (position, endpoint) in self.list.iter().enumerate() {
             let least = if is_url(endpoint) { registry::DEADLINE_MIN } else { Duration::ZERO };
             let deadline = options.deadline.max(least);
-            let status = match connect::connect_with_identity(endpoint).await {
+            let status = match pool::connect(endpoint).await {
                 Err(reason) => connect::unavailable_status(&reason),
                 Ok((client, authenticated)) => {
                     let is_dry_run = options.is_write && dry_run::is_requested();
@@ -189,22 +213,23 @@ impl Endpoints {
                     };
                     let client = client.clone().with_dry_run(is_dry_run).with_accepted_risks(accepted.clone());
                     let call = checked.and_then(|()| attempt(client.clone()));
-                    match tls::resolver::timeout(deadline, call).await {
+                    let response = tls::resolver::timeout(deadline, call).await;
+                    match &response {
+                        Ok(result) if !result.as_ref().is_err_and(is_transport_error) => {
+                            pool::record_response(endpoint)
+                        }
+                        _ => pool::discard(endpoint),
+                    }
+                    match response {
                         Ok(Ok(())) => {
                             match client.change() {
                                 Some(plan) if plan.needs_consent => return Ok(Sent::NeedsConsent(plan.clone())),
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
-                                Some(change) if self.verbose => {
-                                    change.replaced.iter().for_each(|line| errln!("changed {}", escape(line)));
-                                    warn(change.warnings.iter().map(|warning| &warning.text))
-                                }
-                                _ => {}
+                                change => self.report_change(change),
                             }
-                            unapplied::record(client.change());
                             if let Some(identity) = authenticated.as_ref().filter(|_| options.is_write) {
-                                // The write may change the membership. Refresh the stored copy so that later commands
-                                // still recognize the nodes.
-                                membership::refresh(&identity.endpoint).await;
+                                let is_planned = self.is_batching || client.change().is_some_and(|it| it.classified);
+                                membership::refresh_after_write(&identity.endpoint, is_planned).await;
                             }
                             return Ok(Sent::Done(authenticated));
                         }

@@ -50,7 +50,11 @@ fn run() -> Result<(), Failure> {
 fn main() -> ExitCode {
     platform::process::disable_core_dumps();
     cli::complete_if_asked();
-    let Err(failure) = run() else { return ExitCode::SUCCESS };
+    output::activity::start();
+    setup::print_notes_with(|line| output::write_stderr(format_args!("{line}")));
+    let result = run();
+    let _pause = output::activity::pause();
+    let Err(failure) = result else { return ExitCode::SUCCESS };
     eprintln!("{failure}");
     ExitCode::from(failure.exit as u8)
 }

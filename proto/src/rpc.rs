@@ -45,6 +45,9 @@ fn method_of(path: &str) -> &str {
 /// The message with which the registry's port refuses a method that it does not know.
 pub const UNKNOWN_METHOD: &str = "this node has no such method";
 
+/// The most calls in one `Batch`. A node has that many in flight at once.
+pub const BATCH_CALLS_MAX: usize = 256;
+
 /// False for a request whose plan never has a risk. A client sends those as they are, so they also work with a node
 /// that reports no risks.
 pub fn may_have_risks(method: &str, request: &Bytes) -> bool {
@@ -61,7 +64,7 @@ pub fn may_have_risks(method: &str, request: &Bytes) -> bool {
     }
 }
 
-fn is_unknown_method(status: &Status) -> bool {
+pub fn is_unknown_method(status: &Status) -> bool {
     status.code() == Code::Unimplemented || (status.code() == Code::NotFound && status.message() == UNKNOWN_METHOD)
 }
 

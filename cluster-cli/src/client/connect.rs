@@ -40,6 +40,14 @@ pub(crate) struct AuthenticatedNode {
 
 /// Connects to a node and also returns its identity, if the connection is authenticated.
 pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Option<AuthenticatedNode>), ConnectError> {
+    let (client, verified) = connect_with_verifier(endpoint).await?;
+    Ok((client, verified.map(|(node, _)| node)))
+}
+
+/// Like [`connect_with_identity`], and also returns the TLS client that verifies the node when the channel dials again.
+pub(super) async fn connect_with_verifier(
+    endpoint: &str,
+) -> Result<(Client, Option<(AuthenticatedNode, PeerClient)>), ConnectError> {
     let unauthenticated = |client| (client, None);
     if is_url(endpoint) {
         let tunnel = Registry::open(endpoint).await.map_err(ConnectError::Login)?;
@@ -57,7 +65,7 @@ pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Opt
                 let cluster = home.find_cluster(&peer)?;
                 Some(AuthenticatedNode { cluster, node: peer.node, endpoint: endpoint.to_owned() })
             });
-            Ok((admin, identity))
+            Ok((admin, identity.map(|node| (node, client))))
         }
         Err(ConnectError::NotTls) if may_skip_tls(endpoint) => connect_plaintext(endpoint).await.map(unauthenticated),
         Err(reason) => Err(reason),

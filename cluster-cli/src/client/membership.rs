@@ -4,6 +4,7 @@
 //! each report against the other known nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use domain::{ClusterId, KeyId};
 use futures_util::StreamExt as _;
@@ -11,8 +12,8 @@ use futures_util::stream::FuturesUnordered;
 use proto::admin::{Believed as WireMembership, ShowTrustRequest};
 use tls::TrustAnchor;
 
-use super::STATUS;
-use super::connect::{AuthenticatedNode, connect_with_identity};
+use super::connect::AuthenticatedNode;
+use super::{STATUS, pool};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::output::errln;
@@ -126,10 +127,22 @@ pub(crate) async fn refresh(endpoint: &str) {
     }
 }
 
+/// A write may change the membership, and later commands must still recognize the nodes. A change with a plan never
+/// does, so only the first of those looks for what other operators have changed.
+pub(super) async fn refresh_after_write(endpoint: &str, is_planned: bool) {
+    static HAS_REFRESHED: AtomicBool = AtomicBool::new(false);
+    if !HAS_REFRESHED.swap(true, Ordering::Relaxed) || !is_planned {
+        refresh(endpoint).await;
+    }
+}
+
 async fn fetch_membership(endpoint: &str) -> Option<(AuthenticatedNode, WireMembership)> {
     let request = async {
-        let (client, node) = connect_with_identity(endpoint).await.ok()?;
-        Some((node?, client.show_trust(ShowTrustRequest {}).await.ok()?.believed?))
+        let (client, node) = pool::connect(endpoint).await.ok()?;
+        let node = node?;
+        let trust = client.show_trust(ShowTrustRequest {}).await.ok()?;
+        pool::record_response(endpoint);
+        Some((node, trust.believed?))
     };
     tls::resolver::timeout(STATUS.deadline, request).await.ok()?
 }

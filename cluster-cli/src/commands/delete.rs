@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use domain::{RepositoryName, Tag};
+use itertools::Itertools as _;
 use proto::admin::{
     DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, ShowTrashOperationRequest, TrashOperation,
 };
 use tokio::time::Instant;
 
+use crate::client::batch::OnRefusal;
 use crate::output::{errln, units};
 use crate::{Client, Endpoints, Failure, Output, READ, WRITE, value_parsers};
 
@@ -116,39 +118,65 @@ pub(crate) async fn tags(
 
 impl ChangeOptions {
     /// Waits until the operation has ended, and prints its result.
-    pub(crate) async fn finish(&self, mut operation: TrashOperation) -> Result<(), Failure> {
-        let (repository, revision) = (operation.repository.clone(), operation.revision);
-        let (request, endpoints) = (ShowTrashOperationRequest { repository, revision }, self.endpoints.clone().quiet());
-        let (mut progressed, mut printed) = (Instant::now(), Instant::now());
-        if operation.state == "running" {
-            // Only the first summary has the warnings of the preview.
-            errln!("{}", operation.summary);
-        }
-        while operation.state == "running" {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            // Calls fail during an election, after which the new leader continues.
-            match endpoints.call(READ, &request, Client::show_trash_operation).await {
-                Ok(current) if current != operation => (operation, progressed) = (current, Instant::now()),
-                _ if Instant::now() < progressed + STALL_TIMEOUT => {}
-                _ => {
-                    let hint = "it continues while the cluster has a leader; follow it with `cluster-cli trash list`";
-                    return Err(Failure::unavailable("the operation has reported no progress for two minutes", hint));
-                }
-            }
-            if Instant::now() >= printed + PROGRESS_INTERVAL && operation.state == "running" {
-                errln!("{}", operation.summary);
-                printed = Instant::now();
-            }
-        }
-        self.output.print(&operation, |_| render(&operation))?;
-        if operation.state == "failed" {
-            return Err(Failure::refused(
-                "the operation stopped early",
-                "remove the cause, then run the command again",
-            ));
-        }
-        Ok(())
+    async fn finish(&self, operation: TrashOperation) -> Result<(), Failure> {
+        self.finish_all(vec![Ok(operation)]).await
     }
+
+    /// Waits until the operations that have started have ended, and prints their results. Then reports any failures.
+    pub(crate) async fn finish_all(&self, started: Vec<Result<TrashOperation, Failure>>) -> Result<(), Failure> {
+        let (mut operations, mut failures): (Vec<_>, Vec<_>) = started.into_iter().partition_result();
+        failures.extend(self.follow(&mut operations).await.err());
+        for operation in operations.iter().filter(|operation| !is_running(operation)) {
+            self.output.print(operation, |_| render(operation))?;
+        }
+        if operations.iter().any(|operation| operation.state == "failed") {
+            failures
+                .push(Failure::refused("the operation stopped early", "remove the cause, then run the command again"));
+        }
+        let mut failures = failures.into_iter().dedup();
+        let Some(mut first) = failures.next() else { return Ok(()) };
+        first.details.extend(failures.map(|other| format!("also: {}", other.message)));
+        Err(first)
+    }
+
+    /// Updates the operations until none is running.
+    async fn follow(&self, operations: &mut [TrashOperation]) -> Result<(), Failure> {
+        let endpoints = self.endpoints.clone().quiet();
+        let mut progressed = Instant::now();
+        let mut printed: Option<Instant> = None;
+        loop {
+            let mut running = Vec::from_iter(operations.iter_mut().filter(|operation| is_running(operation)));
+            if running.is_empty() {
+                return Ok(());
+            }
+            // Only the first summary has the warnings of the preview.
+            if printed.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
+                running.iter().for_each(|operation| errln!("{}", operation.summary));
+                printed = Some(Instant::now());
+            }
+            if progressed.elapsed() >= STALL_TIMEOUT {
+                let hint = "it continues while the cluster has a leader; follow it with `cluster-cli trash list`";
+                return Err(Failure::unavailable("the operation has reported no progress for two minutes", hint));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let requests = Vec::from_iter(running.iter().map(|operation| ShowTrashOperationRequest {
+                repository: operation.repository.clone(),
+                revision: operation.revision,
+            }));
+            let update = |position: usize, result: Result<TrashOperation, Failure>| {
+                // Calls fail during an election, after which the new leader continues.
+                if let Some(current) = result.ok().filter(|current| *current != *running[position]) {
+                    *running[position] = current;
+                    progressed = Instant::now();
+                }
+            };
+            endpoints.call_each(READ, OnRefusal::Continue, &requests, Client::show_trash_operation, update).await;
+        }
+    }
+}
+
+fn is_running(operation: &TrashOperation) -> bool {
+    operation.state == "running"
 }
 
 /// Joins the first tags, and says how many others there are.

@@ -23,7 +23,7 @@ use crate::client::CallOptions;
 use crate::commands::listing::{self, ListOptions};
 use crate::failure::describe_io_error;
 use crate::output::table::Style;
-use crate::output::{Cell, table, units, warn};
+use crate::output::{Cell, activity, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
 /// The objects of about 150,000 pods.
@@ -168,7 +168,10 @@ fn require_permission(response: &ReportDeploymentsResponse) -> Result<(), Failur
 
 fn read_file(path: &Path) -> Result<Images, Failure> {
     let (name, text) = match path.to_str() {
-        Some("-") => ("standard input".to_owned(), encoding::read_text(std::io::stdin(), FILE_KIB_MAX)),
+        Some("-") => {
+            let _pause = activity::pause_for_input();
+            ("standard input".to_owned(), encoding::read_text(std::io::stdin(), FILE_KIB_MAX))
+        }
         _ => (path.display().to_string(), File::open(path).and_then(|file| encoding::read_text(file, FILE_KIB_MAX))),
     };
     let images = text.map_err(|error| describe_io_error(&error)).and_then(|text| workloads::parse(&text));

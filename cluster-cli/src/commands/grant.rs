@@ -4,9 +4,10 @@ use clap::Args;
 use domain::Network;
 use proto::admin::SetGrantRequest;
 
+use crate::client::batch::OnRefusal;
 use crate::client::omitted;
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
-use crate::commands::access::rpc::access_for;
+use crate::commands::access::rpc::{access_for, fetch_access};
 use crate::commands::listing;
 use crate::output::{outln, units, warn};
 use crate::{Client, Endpoints, Exit, Failure, WRITE};
@@ -67,47 +68,48 @@ fn grantees(grantee: &str, networks: &[Network]) -> Result<Vec<String>, Failure>
     grantees.map_err(|message| Failure::usage(message, "use the grantee '*' with, for example, --network 10.0.0.0/8"))
 }
 
-/// Stops at the first failure, but not after the first plan of a dry run.
-async fn for_each(grantees: Vec<String>, change: impl AsyncFn(String) -> Result<(), Failure>) -> Result<(), Failure> {
-    let mut result = Ok(());
-    for grantee in grantees {
-        result = change(grantee).await;
-        if result.as_ref().is_err_and(|failure| failure.exit != Exit::DryRun) {
-            break;
-        }
-    }
-    result
-}
-
 pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
     let GrantSet { grantee, permissions, prefix, tags, networks, endpoints } = options;
-    for_each(grantees(&grantee, &networks)?, async |grantee| {
-        let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags.clone()).await?;
-        outln!("permissions granted at revision {}", units::thousands(revision));
-        Ok(())
-    })
-    .await
+    let grantees = grantees(&grantee, &networks)?;
+    let requests = Vec::from_iter(grantees.iter().map(|it| to_request(it, &prefix, permissions, tags.clone())));
+    set_grants(&endpoints, &requests, "granted").await
 }
 
 pub(crate) async fn revoke(GrantRevoke { grantee, prefix, networks, endpoints }: GrantRevoke) -> Result<(), Failure> {
-    for_each(grantees(&grantee, &networks)?, async |grantee| {
-        let access = access_for(&endpoints, &grantee).await?;
-        if !access.grants.iter().any(|grant| grant.grantee == grantee && grant.prefix == prefix) {
-            if endpoints.is_registry() {
-                // The grant may be hidden. A dry run names the permission that the account lacks.
-                let request =
-                    SetGrantRequest { prefix: prefix.clone(), grantee: grantee.clone(), ..Default::default() };
-                let plan = async |client: &Client, request| client.clone().with_dry_run(true).set_grant(request).await;
-                endpoints.call(crate::READ, &request, plan).await?;
+    let grantees = grantees(&grantee, &networks)?;
+    let access = match grantees.as_slice() {
+        [grantee] => access_for(&endpoints, grantee).await?,
+        _ => fetch_access(&endpoints, None).await?,
+    };
+    let is_granted = |name: &str| access.grants.iter().any(|grant| grant.grantee == name && grant.prefix == prefix);
+    let (granted, missing): (Vec<String>, Vec<String>) = grantees.into_iter().partition(|name| is_granted(name));
+    let requests = Vec::from_iter(granted.iter().map(|it| to_request(it, &prefix, Permissions::default(), Vec::new())));
+    let revoked = set_grants(&endpoints, &requests, "revoked").await;
+    let may_continue = revoked.as_ref().err().is_none_or(|failure| failure.exit == Exit::DryRun);
+    let Some(grantee) = missing.first().filter(|_| may_continue) else { return revoked };
+    if endpoints.is_registry() {
+        // The grant may be hidden. A dry run names the permission that the account lacks.
+        let request = SetGrantRequest { prefix: prefix.clone(), grantee: grantee.clone(), ..Default::default() };
+        let plan = async |client: &Client, request| client.clone().with_dry_run(true).set_grant(request).await;
+        endpoints.call(crate::READ, &request, plan).await?;
+    }
+    let hint = "run `cluster-cli access show` to list the grants";
+    Err(Failure::usage(format!("{grantee} has no grant on prefix `{prefix}`"), hint))
+}
+
+/// Prints every change that was made. A dry run ends with [`Exit::DryRun`], unless a request fails.
+async fn set_grants(endpoints: &Endpoints, requests: &[SetGrantRequest], verb: &str) -> Result<(), Failure> {
+    let mut failures = Vec::new();
+    for result in endpoints.call_all(WRITE, OnRefusal::Stop, requests, Client::set_grant).await {
+        match result {
+            Ok(response) => {
+                warn(&response.warnings);
+                outln!("permissions {verb} at revision {}", units::thousands(response.revision));
             }
-            let hint = "run `cluster-cli access show` to list the grants";
-            return Err(Failure::usage(format!("{grantee} has no grant on prefix `{prefix}`"), hint));
+            Err(failure) => failures.push(failure),
         }
-        let revision = set_grant(&endpoints, &grantee, &prefix, Permissions::default(), Vec::new()).await?;
-        outln!("permissions revoked at revision {}", units::thousands(revision));
-        Ok(())
-    })
-    .await
+    }
+    failures.into_iter().min_by_key(|failure| failure.exit == Exit::DryRun).map_or(Ok(()), Err)
 }
 
 /// Sets a grantee's permissions on a prefix. Empty permissions revoke the grant.
@@ -118,15 +120,17 @@ pub(crate) async fn set_grant(
     permissions: Permissions,
     tags: Vec<String>,
 ) -> Result<u64, Failure> {
-    let actions = Some(permissions);
-    let request = SetGrantRequest {
-        prefix: prefix.to_owned(),
-        grantee: grantee.to_owned(),
-        actions,
-        tags,
-        keep: omitted::settings(),
-    };
-    let response = endpoints.call(WRITE, &request, Client::set_grant).await?;
+    let response = endpoints.call(WRITE, &to_request(grantee, prefix, permissions, tags), Client::set_grant).await?;
     warn(&response.warnings);
     Ok(response.revision)
+}
+
+fn to_request(grantee: &str, prefix: &str, permissions: Permissions, tags: Vec<String>) -> SetGrantRequest {
+    SetGrantRequest {
+        prefix: prefix.to_owned(),
+        grantee: grantee.to_owned(),
+        actions: Some(permissions),
+        tags,
+        keep: omitted::settings(),
+    }
 }

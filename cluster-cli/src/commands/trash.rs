@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use proto::admin::{ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, Risk, TrashItem};
 
 use super::delete::{ChangeOptions, tag_list};
+use crate::client::batch::OnRefusal;
 use crate::client::consent;
 use crate::commands::listing;
 use crate::output::{Cell, errln, table, units};
@@ -12,6 +13,8 @@ use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 const PAGE_ITEMS: u32 = 1_000;
 /// Keeps a request within gRPC's message size.
 const COMBINED_RESTORES_MAX: usize = 10_000;
+/// Repositories that are restored or purged at the same time. A cluster keeps the results of this many jobs.
+const OPERATIONS_MAX: usize = 100;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashCommand {
@@ -185,18 +188,27 @@ async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Re
         let earlier = earlier.iter().take(COMBINED_RESTORES_MAX).map(|(name, _)| name.clone()).collect();
         RestoreTrashRequest { repository, reference, since, dry_run, earlier }
     };
-    // A restore that is refused reports that in its turn, after the others.
-    if targets.len() > 1
-        && !consent::is_given()
-        && let Ok(risks) = options.endpoints.risks(&request(targets.len() - 1, true), Client::restore_trash).await
-    {
-        consent::obtain(&risks)?;
-    }
-    for position in 0..targets.len() {
-        let request = request(position, options.dry_run);
-        options.finish(options.endpoints.call(WRITE, &request, Client::restore_trash).await?).await?;
+    let may_overlap = targets.len() < 2
+        || consent::is_given()
+        || obtain_combined_consent(&options.endpoints, request(targets.len() - 1, true)).await?;
+    let requests = Vec::from_iter((0..targets.len()).map(|position| request(position, options.dry_run)));
+    // Restores that overlap do not see each other in their plans, although together they may exceed a size limit.
+    for requests in requests.chunks(if may_overlap { OPERATIONS_MAX } else { 1 }) {
+        let started = options.endpoints.call_all(WRITE, OnRefusal::Stop, requests, Client::restore_trash).await;
+        options.finish_all(started).await?;
     }
     Ok(())
+}
+
+/// Asks about the result of all restores, which the dry run `last` covers. False if that result is not known.
+async fn obtain_combined_consent(endpoints: &Endpoints, last: RestoreTrashRequest) -> Result<bool, Failure> {
+    // A restore that is refused reports that in its turn, after the others.
+    while let Ok(risks) = endpoints.risks(std::slice::from_ref(&last), Client::restore_trash).await {
+        if !consent::obtain(&risks)? {
+            return Ok(last.earlier.len() < COMBINED_RESTORES_MAX);
+        }
+    }
+    Ok(false)
 }
 
 async fn purge(TrashPurge { selection, force, options }: TrashPurge) -> Result<(), Failure> {
@@ -205,15 +217,13 @@ async fn purge(TrashPurge { selection, force, options }: TrashPurge) -> Result<(
     let request = |(repository, reference)| PurgeTrashRequest { repository, reference, dry_run, force };
     let requests = Vec::from_iter(targets.into_iter().map(request));
     if selection.recursive && !consent::is_given() {
-        let mut risks = Vec::new();
-        for request in &requests {
-            risks.extend(options.endpoints.risks(request, Client::purge_trash).await?);
-        }
+        let risks = options.endpoints.risks(&requests, Client::purge_trash).await?;
         let name = if matches!(selection.target.as_str(), "" | "/") { "all repositories" } else { &selection.target };
         consent::obtain(&Vec::from_iter(risks.into_iter().map(|risk| Risk { name_to_type: name.to_owned(), ..risk })))?;
     }
-    for request in requests {
-        options.finish(options.endpoints.call(WRITE, &request, Client::purge_trash).await?).await?;
+    for requests in requests.chunks(OPERATIONS_MAX) {
+        let started = options.endpoints.call_all(WRITE, OnRefusal::Stop, requests, Client::purge_trash).await;
+        options.finish_all(started).await?;
     }
     Ok(())
 }

@@ -179,7 +179,7 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
         // The preview below covers only the cached images. The registry is not contacted.
         let connection = request.connection.clone().map(|given| RemoteConnection { skip_check: true, ..given });
         let unchecked = AddUpstreamRequest { connection, ..request.clone() };
-        let risks = common.endpoints.risks(&unchecked, Client::add_upstream).await?;
+        let risks = common.endpoints.risks(&[unchecked], Client::add_upstream).await?;
         let exposures = [RiskKind::WidensUpstream, RiskKind::OpensAccess].map(|kind| kind.of("").kind);
         warn(risks.iter().filter(|risk| exposures.contains(&risk.kind)).map(|risk| &risk.text));
     }

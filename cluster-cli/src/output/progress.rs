@@ -2,22 +2,30 @@
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use super::activity::{self, Pause};
 use super::{sanitize, should_use_colour};
 
 pub(crate) struct Progress {
     bar: ProgressBar,
     keep_on_drop: bool,
+    /// This text takes the place of the line that every slow command shows.
+    _pause: Option<Pause>,
 }
 
 impl Progress {
     /// A progress line that is erased when it is dropped.
     pub(crate) fn stderr() -> Self {
-        Progress { bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()), keep_on_drop: false }
+        Progress::new(ProgressDrawTarget::stderr(), false)
     }
 
     /// A live view whose last state stays on the screen.
     pub(crate) fn stdout() -> Self {
-        Progress { bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()), keep_on_drop: true }
+        Progress::new(ProgressDrawTarget::stdout(), true)
+    }
+
+    fn new(target: ProgressDrawTarget, keep_on_drop: bool) -> Self {
+        let pause = (!target.is_hidden()).then(activity::pause);
+        Progress { bar: ProgressBar::with_draw_target(None, target), keep_on_drop, _pause: pause }
     }
 
     pub(crate) fn is_visible(&self) -> bool {
@@ -63,7 +71,7 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        let progress = Progress { bar: ProgressBar::hidden(), keep_on_drop: false };
+        let progress = Progress::new(ProgressDrawTarget::hidden(), false);
         progress.show_with_bar("a\x1b[2J\nb\n", 1, 2);
         assert_eq!(progress.bar.message(), "a\\u{1b}[2J\nb");
     }

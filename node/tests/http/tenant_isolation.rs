@@ -1,5 +1,6 @@
 //! Who may use each route of the management API, and what one tenant can learn about another through it.
 
+mod batch;
 mod rpc;
 
 use std::collections::BTreeSet;

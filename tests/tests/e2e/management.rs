@@ -14,4 +14,5 @@ mod omitted_settings;
 pub(crate) mod overview;
 mod pasted_names;
 mod policy_previews;
+mod progress;
 mod safeguards;

@@ -3,6 +3,7 @@
 mod diff;
 mod document;
 mod effects;
+mod execute;
 mod export;
 mod fields;
 mod file;
@@ -36,8 +37,8 @@ use crate::commands::listing::require_current;
 use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
 use crate::failure::describe_io_error;
-use crate::output::{errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
-use crate::{CommonArgs, Endpoints, Exit, Failure, Progress};
+use crate::output::{activity, errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
+use crate::{CommonArgs, Exit, Failure};
 
 // The types that every kind of entry uses.
 use self::document::{Problem, Table};
@@ -99,7 +100,7 @@ struct Report {
     preview: PreviewChangeResponse,
     /// The effects of all changes that need consent.
     risks: Vec<Risk>,
-    /// The revision of the last request that succeeded.
+    /// The highest revision of the requests that succeeded.
     revision: Option<u64>,
     /// By the name of each new webhook. `None` without `--show-secrets`.
     signing_secrets: BTreeMap<String, Option<String>>,
@@ -139,7 +140,7 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
             preview::confirm_again(&endpoints, request).await?;
         }
     }
-    let result = if dry_run { Ok(()) } else { execute(&endpoints, options.show_secrets, &mut report).await };
+    let result = if dry_run { Ok(()) } else { execute::run(&endpoints, options.show_secrets, &mut report).await };
     if options.common.output.json {
         print_json(&report)?;
     } else {
@@ -177,6 +178,7 @@ fn source_name(path: &Path) -> String {
 
 fn read_file(path: &Path) -> Result<SettingsFile, Failure> {
     let text = if path == "-" {
+        let _pause = activity::pause_for_input();
         encoding::read_text(std::io::stdin(), FILE_KIB_MAX)
     } else {
         File::open(path).and_then(|file| encoding::read_text(file, FILE_KIB_MAX))
@@ -206,42 +208,6 @@ fn invalid_file(path: &Path, mut problems: Vec<Problem>) -> Failure {
     let message = format!("{name} has {}; nothing was changed", units::count(problems.len() as u64, "problem"));
     Failure::usage(message, "correct the file; see docs/reference/settings-file.md")
         .with_details(problems.iter().take(PROBLEMS_LISTED_MAX).map(describe).collect())
-}
-
-/// Stops at the first failure, because later steps rely on earlier ones.
-async fn execute(endpoints: &Endpoints, show_secrets: bool, report: &mut Report) -> Result<(), Failure> {
-    let Plan { steps, changes, .. } = &mut report.plan;
-    let last_steps: BTreeMap<_, _> = steps.iter().enumerate().map(|(index, step)| (&step.id, index)).collect();
-    let positions: BTreeMap<_, _> = changes.iter().enumerate().map(|(index, it)| (it.id.clone(), index)).collect();
-    let policy_steps = steps.iter().filter(|step| step.phase == Phase::Policies).count();
-    let confirmed = endpoints.with_consent();
-    let progress = Progress::stderr();
-    let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
-    for (index, step) in steps.iter().enumerate() {
-        progress.show(&format!("sent {index} of {} requests", steps.len()));
-        let change = &mut changes[positions[&step.id]];
-        // See `preview::confirm_again`.
-        let endpoints = if step.phase == Phase::Policies && policy_steps > 1 { &confirmed } else { endpoints };
-        let sent = tokio::select! {
-            sent = rpc::send(endpoints, &step.request) => sent,
-            Ok(()) = &mut interrupt => Err(Failure::failed("interrupted; the change may have taken effect", "")),
-        };
-        let (revision, signing_secret) = sent.map_err(|mut failure| {
-            if change.status == Status::NotApplied {
-                change.status = Status::Failed;
-            }
-            failure.message = format!("stopped at {}: {}", change.id, failure.message);
-            // The node's hint may say that nothing was changed, which is true only of this request.
-            failure.details.extend((!failure.hint.is_empty()).then(|| format!("for this change: {}", failure.hint)));
-            Failure { hint: "run this command again; it applies only what is left".to_owned(), ..failure }
-        })?;
-        change.status = if last_steps[&step.id] == index { Status::Applied } else { Status::PartlyApplied };
-        report.revision = Some(revision);
-        let shown = |secret: String| (step.id.name.clone(), show_secrets.then_some(secret));
-        report.signing_secrets.extend(signing_secret.map(shown));
-        report.robot_secrets.extend(step.robot_secret.clone().map(shown));
-    }
-    Ok(())
 }
 
 fn print_plan(Report { plan, preview, .. }: &Report) {

@@ -4,10 +4,12 @@ pub(crate) mod args;
 pub(crate) mod placement;
 pub(crate) mod rpc;
 
+use std::collections::BTreeMap;
+
 use domain::RepositoryName;
 use domain::units::{exact_size, parse_size};
 use itertools::Itertools as _;
-use policy::{EVERYWHERE, ExpiryRule, PolicySettings, Setting};
+use policy::{EVERYWHERE, ExpiryRule, PolicySettings, Setting, Stage};
 use proto::admin::{
     self, Policy, PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest,
     ShowPoliciesResponse, SurveyPolicyRequest, TeamPolicy,
@@ -16,7 +18,7 @@ use serde_json::json;
 
 use self::args::{Admission, PolicyCommand, PolicyRemove, PolicySet};
 use self::placement::{placement_report, render_scan, scan_json};
-use self::rpc::{acts_for_team, fetch_policies, group_teams, policies_json, set_policy, set_policy_in_turn};
+use self::rpc::{acts_for_team, fetch_policies, group_teams, policies_json, set_policies, set_policy};
 use crate::client::consent;
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::preview::{self, Review};
@@ -57,14 +59,15 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
         return Err(Failure::usage("--recursive needs the role `operate`", "set each team policy separately"));
     }
     if team {
-        return change(&common, review, &[request]).await;
+        return change(&common, review, vec![(0, request)]).await;
     }
     let current = policy::Policies::from_listing(&fetch_policies(&common.endpoints, None).await?);
     let mut wanted = current.clone();
     wanted.apply(&request);
     let is_overridden = wanted.apply_below(&request);
-    let requests = if recursive && is_overridden { policy::plan(&current, &wanted) } else { vec![request] };
-    change(&common, review, &requests).await?;
+    let requests =
+        if recursive && is_overridden { policy::plan_in_stages(&current, &wanted) } else { vec![(0, request)] };
+    change(&common, review, requests).await?;
     if is_overridden && !recursive {
         errln!("next: longer prefixes have their own values; to change them too, rerun with --recursive");
     }
@@ -78,13 +81,14 @@ async fn means_team(endpoints: &Endpoints) -> Result<bool, Failure> {
 
 async fn remove(PolicyRemove { prefix, team, review, common }: PolicyRemove) -> Result<(), Failure> {
     let team = team || means_team(&common.endpoints).await?;
-    change(&common, review, &[SetPolicyRequest { prefix, remove: true, team, ..Default::default() }]).await
+    change(&common, review, vec![(0, SetPolicyRequest { prefix, remove: true, team, ..Default::default() })]).await
 }
 
-/// Previews the requests together, and then sends them in order.
-async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyRequest]) -> Result<(), Failure> {
+/// Previews the requests together, and then sends them stage by stage.
+async fn change(common: &CommonArgs, review: Review, staged: Vec<(Stage, SetPolicyRequest)>) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
-    let all = PreviewChangeRequest { policies: requests.to_vec(), ..Default::default() };
+    let requests = Vec::from_iter(staged.iter().map(|(_, request)| request.clone()));
+    let all = PreviewChangeRequest { policies: requests.clone(), ..Default::default() };
     let preview = preview::fetch(endpoints, &all).await?;
     for request in requests.iter().filter(|_| review.dry_run && !output.json) {
         outln!("{} would change to: {}", describe_target(request), describe_result(request, &preview));
@@ -99,21 +103,40 @@ async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyReques
     if consent::obtain(&preview::risks(&preview))? && requests.len() > 1 {
         preview::confirm_again(endpoints, &all).await?;
     }
-    for request in requests {
-        let revision = match requests {
-            [_] => set_policy(endpoints, request).await?,
-            _ => set_policy_in_turn(&endpoints.with_consent(), request).await?,
-        };
+    let print = |request: &SetPolicyRequest, revision: u64| {
         let summary =
             if request.remove { "policy removed".to_owned() } else { describe_result(request, &preview) + "," };
         let text = format!("{}: {summary} as of revision {}\n", describe_target(request), units::thousands(revision));
         let effective = preview.effective.iter().find(|effective| effective.prefix == request.prefix);
         let mut result = json!({ "prefix": request.prefix, "revision": revision, "warnings": preview.warnings });
         result["effective"] = json!(effective);
-        output.print(&result, |_| text)?;
+        output.print(&result, |_| text)
+    };
+    match requests.as_slice() {
+        [request] => print(request, set_policy(endpoints, request).await?)?,
+        _ => send_stages(&endpoints.with_consent(), staged, print).await?,
     }
     if requests.iter().any(|request| request.placement.is_some()) && !output.json {
         outln!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
+    }
+    Ok(())
+}
+
+/// Prints every change that was made, and starts no stage after a failure.
+async fn send_stages(
+    endpoints: &Endpoints,
+    staged: Vec<(Stage, SetPolicyRequest)>,
+    print: impl Fn(&SetPolicyRequest, u64) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    for requests in BTreeMap::from_iter(staged.into_iter().into_group_map()).into_values() {
+        let mut first_failure = None;
+        let mut report = |position: usize, result: Result<u64, Failure>| {
+            if let Err(failure) = result.and_then(|revision| print(&requests[position], revision)) {
+                first_failure.get_or_insert(failure);
+            }
+        };
+        set_policies(endpoints, &requests, &mut report).await;
+        first_failure.map_or(Ok(()), Err)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use itertools::Itertools as _;
 use proto::admin::{PreviewChangeRequest, PreviewChangeResponse, Risk, SetPolicyRequest, ShowPoliciesRequest};
 
+use crate::client::batch::OnRefusal;
 use crate::client::{CallOptions, consent};
 use crate::output::{errln, out, print_json, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ};
@@ -69,6 +70,17 @@ pub(crate) async fn fetch(
 ) -> Result<PreviewChangeResponse, Failure> {
     check_expiry_support(endpoints, &request.policies).await?;
     endpoints.call(PREVIEW, request, Client::preview_change).await
+}
+
+/// Previews each request by itself.
+pub(crate) async fn fetch_all(
+    endpoints: &Endpoints,
+    requests: &[PreviewChangeRequest],
+) -> Result<Vec<PreviewChangeResponse>, Failure> {
+    for request in requests {
+        check_expiry_support(endpoints, &request.policies).await?;
+    }
+    endpoints.call_all(PREVIEW, OnRefusal::Stop, requests, Client::preview_change).await.into_iter().collect()
 }
 
 pub(crate) fn risks(preview: &PreviewChangeResponse) -> Vec<Risk> {

@@ -1,6 +1,6 @@
 //! `user import`: creates users from an `htpasswd` file.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use credentials::htpasswd::{self, Account, FILE_BYTES_MAX, LineError};
 use domain::encoding::decode_lossy;
-use proto::admin::{Groups, SetPrincipalRequest};
+use proto::admin::{Groups, SetPrincipalRequest, SetPrincipalResponse};
 use serde::Serialize;
 
-use crate::commands::access::rpc::{fetch_access, set_principal};
-use crate::output::{errln, print_json, shell_word};
-use crate::{CommonArgs, Endpoints, Exit, Failure};
+use crate::client::batch::OnRefusal;
+use crate::commands::access::rpc::fetch_access;
+use crate::output::{activity, errln, print_json, shell_word};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
 const LISTED_FAILURES_MAX: usize = 50;
 
@@ -110,6 +111,7 @@ impl Accounts {
         let accounts = fetch_access(endpoints, None).await?.principals;
         let existing: HashMap<_, _> = accounts.iter().map(|account| (account.name.as_str(), account)).collect();
         let mut report = Report::default();
+        let mut new_users = Vec::new();
         for (line, entry) in htpasswd::parse(&self.0) {
             match entry {
                 Err(LineError::NotBcrypt(name) | LineError::Cost(name)) if existing.contains_key(name.as_str()) => {
@@ -127,14 +129,11 @@ impl Accounts {
                     let groups = Some(Groups { names: groups.to_vec() });
                     let request =
                         SetPrincipalRequest { name: name.to_owned(), is_new: true, kept, groups, ..Default::default() };
-                    match set_principal(endpoints, &request).await {
-                        Ok(_) => report.created.push(name.to_owned()),
-                        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-                        Err(failure) => report.failed.push(FailedLine { line, reason: failure.message, command: None }),
-                    }
+                    new_users.push((line, request));
                 }
             }
         }
+        report.add_users(endpoints, new_users).await?;
         let verb = if dry_run { "to create" } else { "created" };
         errln!("users: {} {verb}, {} already existed", report.created.len(), report.existing.len());
         if let Some(first) = report.created.first().filter(|_| !dry_run) {
@@ -146,6 +145,32 @@ impl Accounts {
 }
 
 impl Report {
+    /// Creates the users, each of which comes with its line.
+    async fn add_users(
+        &mut self,
+        endpoints: &Endpoints,
+        users: Vec<(usize, SetPrincipalRequest)>,
+    ) -> Result<(), Failure> {
+        let (lines, requests): (Vec<_>, Vec<_>) = users.into_iter().unzip();
+        let mut results = BTreeMap::new();
+        let record = |position: usize, result: Result<SetPrincipalResponse, Failure>| {
+            results.insert(position, result);
+            activity::count(results.len(), requests.len());
+        };
+        endpoints.call_each(WRITE, OnRefusal::Continue, &requests, Client::set_principal, record).await;
+        for (position, result) in results {
+            match result {
+                Ok(_) => self.created.push(requests[position].name.clone()),
+                Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+                Err(failure) => {
+                    self.failed.push(FailedLine { line: lines[position], reason: failure.message, command: None });
+                }
+            }
+        }
+        self.failed.sort_by_key(|failed| failed.line);
+        Ok(())
+    }
+
     pub(crate) fn into_result(self) -> Result<(), Failure> {
         if self.failed.is_empty() {
             return Ok(());

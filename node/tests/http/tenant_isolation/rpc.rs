@@ -31,7 +31,7 @@ const QUERIES: &[(&str, &str)] = &[
     ("nnnnaa", "SurveyPolicy SurveyRetention Removals"),
     ("nnnnna", "PlanImport"),
     ("nhhhhh", "ListDeployments"),
-    ("aaaaaa", "DryRun RunChange"),
+    ("aaaaaa", "DryRun RunChange Batch"),
 ];
 
 const CHANGES: &[(&str, &str)] = &[
@@ -92,7 +92,7 @@ fn message(method: &str) -> Vec<u8> {
     }
 }
 
-fn post(method: &str, message: Vec<u8>) -> HttpRequest {
+pub(super) fn post(method: &str, message: Vec<u8>) -> HttpRequest {
     let request = HttpRequest::new(Method::POST, format!("/api/v1/rpc/{method}"));
     request.header("content-type", "application/x-protobuf").payload(Payload::Literal(message.into()))
 }

@@ -1,5 +1,6 @@
 //! `cluster-cli` with the login of a registry account. The Keycloak suite covers single sign-on.
 
+mod bulk;
 mod daily;
 mod deployed;
 mod mistakes;

@@ -128,10 +128,10 @@ async fn file_that_moves_a_protection_to_the_parent_needs_no_consent() {
 }
 
 /// A command on a pseudo-terminal.
-struct Terminal(Child);
+pub(super) struct Terminal(Child);
 
 impl Terminal {
-    fn run(fixture: &Fixture, command: &str) -> Terminal {
+    pub(super) fn run(fixture: &Fixture, command: &str) -> Terminal {
         let mut script = std::process::Command::new("script");
         let line = format!("{} --endpoint {} {command}", binaries::binaries().cli.display(), fixture.cli.0);
         tests::environment::isolate(&mut script)
@@ -143,7 +143,7 @@ impl Terminal {
     }
 
     /// Returns what was printed since the last question.
-    async fn await_question(&mut self, end: &str) -> String {
+    pub(super) async fn await_question(&mut self, end: &str) -> String {
         let output = self.0.stdout.as_mut().expect("a pipe");
         let mut printed = Vec::new();
         while !printed.ends_with(end.as_bytes()) {
@@ -157,7 +157,7 @@ impl Terminal {
         self.0.stdin.as_mut().expect("a pipe").write_all(format!("{text}\n").as_bytes()).await.expect("an answer");
     }
 
-    async fn exit_code(mut self) -> Option<i32> {
+    pub(super) async fn exit_code(mut self) -> Option<i32> {
         let _input = self.0.stdin.take();
         let output = tokio::time::timeout(WAIT_TIMEOUT, self.0.wait_with_output()).await.expect("the command ends");
         output.expect("its status").status.code()

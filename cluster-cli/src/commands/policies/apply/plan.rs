@@ -71,7 +71,7 @@ pub(crate) struct Plan {
     /// The plan must not be carried out unless this is empty.
     #[serde(skip)]
     pub(crate) problems: Vec<Problem>,
-    /// In the order in which they are sent.
+    /// In a safe order. [`super::steps::waves`] finds those that can be sent together.
     #[serde(skip)]
     pub(crate) steps: Vec<Step>,
     #[serde(skip)]

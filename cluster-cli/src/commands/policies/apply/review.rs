@@ -8,11 +8,11 @@ use super::file::SettingsFile;
 use super::kinds::{KINDS, Snapshot, namespaces};
 use super::plan::{self, Plan};
 use super::resource::ResourceId;
-use super::steps::{Phase, Step};
+use super::steps::{Phase, Request, Step};
 use super::{Report, rpc};
 use crate::client::consent;
 use crate::commands::policies::preview;
-use crate::{Endpoints, Exit, Failure, Progress};
+use crate::{Endpoints, Failure};
 
 pub(crate) struct Reviewer<'a> {
     endpoints: &'a Endpoints,
@@ -37,10 +37,8 @@ impl<'a> Reviewer<'a> {
     pub(super) async fn review(mut self, cluster: &mut Snapshot, prune: bool) -> Result<Report, Failure> {
         let comparisons = KINDS.map(|(_, kind)| kind.comparisons(&self.file.settings, &cluster.settings)).concat();
         let has_secrets = !comparisons.is_empty();
-        for (id, request) in comparisons {
-            let found = self.ask(&id, CheckSettingRequest { setting: Some(request), compare_only: true }).await?;
-            cluster.comparisons.insert(id, found);
-        }
+        let found = self.ask(&comparisons, true).await?;
+        cluster.comparisons.extend(comparisons.into_iter().map(|(id, _)| id).zip(found));
         let prunes_namespaces = prune && self.file.sections.contains(namespaces::SECTION.name);
         namespaces::leave_rules_to_removals(&mut cluster.settings, &self.file.settings, prunes_namespaces);
         let mut plan = plan::plan(self.file, cluster, prune);
@@ -56,8 +54,8 @@ impl<'a> Reviewer<'a> {
         let destructive = !self.risks.is_empty();
         let mut combined = PreviewChangeResponse { complete: true, destructive, ..Default::default() };
         let mut effects = Vec::new();
-        for request in &plan.previews {
-            let part = preview::fetch(self.endpoints, request).await?;
+        let parts = preview::fetch_all(self.endpoints, &plan.previews).await?;
+        for (request, part) in plan.previews.iter().zip(parts) {
             if !request.policies.is_empty() {
                 self.risks.extend(preview::risks(&part));
                 effects.extend(effects::by_prefix(&part, cluster.next_retention_ms));
@@ -111,15 +109,12 @@ impl<'a> Reviewer<'a> {
 
     /// Returns the node's warnings.
     async fn check(&mut self, steps: &[Step], is_owner: bool) -> Result<Vec<(ResourceId, String)>, Failure> {
-        let progress = Progress::stderr();
+        let checked =
+            Vec::from_iter(steps.iter().filter(|step| step.check.is_some() && (is_owner || !step.needs_owner)));
+        let requests = Vec::from_iter(checked.iter().filter_map(|step| Some((step.id.clone(), step.check.clone()?))));
+        let responses = self.ask(&requests, false).await?;
         let mut warnings = Vec::new();
-        for (done, step) in steps.iter().enumerate() {
-            progress.show(&format!("checked {done} of {} requests", steps.len()));
-            if step.check.is_none() || (step.needs_owner && !is_owner) {
-                continue;
-            }
-            let request = CheckSettingRequest { setting: step.check.clone(), compare_only: false };
-            let response = self.ask(&step.id, request).await?;
+        for (step, response) in checked.into_iter().zip(responses) {
             // The check of a policy covers only a part of its request, so the preview has those risks.
             if let Some(planned) = response.planned.as_ref().filter(|_| step.phase != Phase::Policies) {
                 self.risks.extend(consent::reported(&planned.risks, planned.classified));
@@ -131,18 +126,26 @@ impl<'a> Reviewer<'a> {
         Ok(warnings)
     }
 
-    async fn ask(&mut self, id: &ResourceId, request: CheckSettingRequest) -> Result<CheckSettingResponse, Failure> {
+    /// Returns a response for each request. That of a refused one is empty.
+    async fn ask(
+        &mut self,
+        requests: &[(ResourceId, Request)],
+        compare_only: bool,
+    ) -> Result<Vec<CheckSettingResponse>, Failure> {
         if !self.may_operate {
-            return Ok(CheckSettingResponse::default());
+            return Ok(vec![CheckSettingResponse::default(); requests.len()]);
         }
-        match rpc::check(self.endpoints, &request).await {
-            Err(Failure { message, hint, exit, .. }) if exit != Exit::Unavailable => {
-                let reason = if hint.is_empty() { message } else { format!("{message}; {hint}") };
+        let checks = requests.iter().map(|(_, it)| CheckSettingRequest { setting: Some(it.clone()), compare_only });
+        let results = rpc::check(self.endpoints, &Vec::from_iter(checks)).await?;
+        let mut responses = Vec::new();
+        for ((id, _), result) in requests.iter().zip(results) {
+            if let Err(Failure { message, hint, .. }) = &result {
+                let reason = if hint.is_empty() { message.clone() } else { format!("{message}; {hint}") };
                 self.problems.push(self.file.problem(id, "", &reason));
-                Ok(CheckSettingResponse::default())
             }
-            checked => checked,
+            responses.push(result.unwrap_or_default());
         }
+        Ok(responses)
     }
 }
 

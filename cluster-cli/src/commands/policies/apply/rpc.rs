@@ -6,21 +6,23 @@ use policy::TeamSettings;
 use proto::admin::{
     CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListGatesRequest,
     ListNamespacesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest, ListSignersRequest,
-    SetRoleRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest, ShowWebhooksRequest,
+    SetRoleRequest, ShowAccessResponse, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest,
+    ShowWebhooksRequest, ShowWebhooksResponse,
 };
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::kinds::{
     KINDS, Names, Settings, Snapshot, gates, grants, groups, limits, mirrors, namespaces, robots, roles, scan_database,
     scan_exceptions, signers, upstreams, webhooks,
 };
 use super::resource::Section;
-use super::steps::Request;
+use super::steps::{Request, Step};
+use crate::client::batch::OnRefusal;
 use crate::client::{CallOptions, failure_from_status, older_node};
 use crate::cluster::RegionState;
 use crate::commands::access::rpc::fetch_access;
 use crate::commands::listing::fetch_pages;
-use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, group_teams, set_policy_in_turn};
+use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, group_teams, set_policies};
 use crate::commands::remote::CONNECT;
 use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
 
@@ -50,15 +52,7 @@ pub(crate) async fn read_cluster(
     snapshot.next_retention_ms = policies.next_retention_ms;
     let settings = &mut snapshot.settings;
     settings.policies = policy::Policies::from_listing(&policies);
-    read_access(endpoints, settings).await?;
-    for assignment in endpoints.call(READ, &ListRolesRequest {}, Client::list_roles).await?.roles {
-        settings.roles.insert(roles::SECTION.id(&assignment.grantee), assignment.role);
-    }
-    read_webhooks(endpoints, settings).await?;
-    read_namespaces(endpoints, settings).await?;
-    for rule in endpoints.call(READ, &ListRateLimitsRequest::default(), Client::list_rate_limits).await?.limits {
-        settings.limits.insert(limits::SECTION.id(&rule.subject), policy::rate_limits::from_message(&rule));
-    }
+    read_accounts_and_rules(endpoints, settings).await?;
     if is_needed(&upstreams::SECTION) {
         let request = ShowUpstreamsRequest::default();
         for status in endpoints.call(SLOW_READ, &request, Client::show_upstreams).await?.upstreams {
@@ -88,6 +82,35 @@ pub(crate) async fn read_cluster(
     Ok(snapshot)
 }
 
+/// These listings are independent, so they share a round trip.
+async fn read_accounts_and_rules(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+    let all_limits = ListRateLimitsRequest::default();
+    let namespace_page = |after, limit| ListNamespacesRequest { after, limit };
+    let (access, assigned, hooks, listed, rules) = tokio::try_join!(
+        fetch_access(endpoints, None),
+        endpoints.call(READ, &ListRolesRequest {}, Client::list_roles),
+        fetch_webhooks(endpoints),
+        fetch_pages(endpoints, None, namespace_page, Client::list_namespaces),
+        endpoints.call(READ, &all_limits, Client::list_rate_limits),
+    )?;
+    add_access(access, settings);
+    add_webhooks(hooks, settings);
+    for assignment in assigned.roles {
+        settings.roles.insert(roles::SECTION.id(&assignment.grantee), assignment.role);
+    }
+    for found in listed.items {
+        if found.state != "active" {
+            settings.removed_namespaces.insert(found.name);
+        } else if found.created {
+            settings.namespaces.insert(namespaces::SECTION.id(&found.name), ());
+        }
+    }
+    for rule in rules.limits {
+        settings.limits.insert(limits::SECTION.id(&rule.subject), policy::rate_limits::from_message(&rule));
+    }
+    Ok(())
+}
+
 /// The team's policies, gates and groups take the place of the operators'.
 async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Snapshot, Failure> {
     if administered.is_empty() {
@@ -99,17 +122,20 @@ async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Sna
     for team in group_teams(&listed).into_values().flatten().cloned() {
         settings.policies.own.insert(team.prefix.clone(), TeamSettings::from(team).into());
     }
-    read_access(endpoints, &mut settings).await?;
-    read_webhooks(endpoints, &mut settings).await?;
+    add_access(fetch_access(endpoints, None).await?, &mut settings);
+    add_webhooks(fetch_webhooks(endpoints).await?, &mut settings);
     read_gates(endpoints, &mut settings).await?;
     Ok(Snapshot { settings, next_retention_ms: listed.next_retention_ms, ..Snapshot::default() })
 }
 
-async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
-    for hook in endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks {
+async fn fetch_webhooks(endpoints: &Endpoints) -> Result<ShowWebhooksResponse, Failure> {
+    endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await
+}
+
+fn add_webhooks(hooks: ShowWebhooksResponse, settings: &mut Settings) {
+    for hook in hooks.webhooks {
         settings.webhooks.insert(webhooks::SECTION.id(&hook.name), webhooks::Webhook::stored(hook));
     }
-    Ok(())
 }
 
 /// Call this after [`read_cluster`], so that it covers every change that the settings show.
@@ -135,18 +161,6 @@ pub(crate) async fn read_owners(endpoints: &Endpoints, teams: &Names, settings: 
     Ok(())
 }
 
-async fn read_namespaces(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
-    let request = |after, limit| ListNamespacesRequest { after, limit };
-    for found in fetch_pages(endpoints, None, request, Client::list_namespaces).await?.items {
-        if found.state != "active" {
-            settings.removed_namespaces.insert(found.name);
-        } else if found.created {
-            settings.namespaces.insert(namespaces::SECTION.id(&found.name), ());
-        }
-    }
-    Ok(())
-}
-
 async fn read_signers(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
     let request = |after, _| ListSignersRequest { after, limit: PAGE_ITEMS, with_trust: true };
     for signer in fetch_pages(endpoints, None, request, Client::list_signers).await?.items {
@@ -165,8 +179,7 @@ async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<()
     Ok(())
 }
 
-async fn read_access(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
-    let access = fetch_access(endpoints, None).await?;
+fn add_access(access: ShowAccessResponse, settings: &mut Settings) {
     for account in access.principals {
         let names = if settings.is_team { &account.team_groups } else { &account.groups };
         for group in names {
@@ -182,8 +195,6 @@ async fn read_access(endpoints: &Endpoints, settings: &mut Settings) -> Result<(
         let id = grants::SECTION.id(&grant.grantee).with_prefix(&grant.prefix);
         settings.grants.insert(id, grants::Grant::stored(grant.actions.unwrap_or_default(), grant.tags));
     }
-
-    Ok(())
 }
 
 /// True if the operator's role allows [`check`].
@@ -205,43 +216,68 @@ async fn is_permitted(endpoints: &Endpoints, setting: Option<Request>) -> Result
     endpoints.call(READ, &CheckSettingRequest { setting, compare_only: true }, probe).await
 }
 
-/// Asks a node whether it would accept the request.
+/// Asks a node whether it would accept each request by itself.
 pub(crate) async fn check(
     endpoints: &Endpoints,
-    request: &CheckSettingRequest,
-) -> Result<CheckSettingResponse, Failure> {
+    requests: &[CheckSettingRequest],
+) -> Result<Vec<Result<CheckSettingResponse, Failure>>, Failure> {
     // A refusal concerns the file, so it does not name the node.
     let send = async |client: &Client, request| match client.check_setting(request).await {
         Err(status) if failure_from_status(&status).exit == Exit::Unavailable => Err(status),
         answer => Ok(answer.map_err(|status| failure_from_status(&status))),
     };
-    endpoints.call(SLOW_READ, request, send).await?
+    endpoints.call_all(SLOW_READ, OnRefusal::Continue, requests, send).await.into_iter().collect()
 }
 
-/// Returns the revision, and the signing secret if the request created a webhook.
-pub(crate) async fn send(endpoints: &Endpoints, request: &Request) -> Result<(u64, Option<String>), Failure> {
+pub(crate) struct Applied {
+    pub(crate) revision: u64,
+    /// Set if the request created a webhook.
+    pub(crate) signing_secret: Option<String>,
+}
+
+/// Sends the steps of one wave, and reports their results as [`Endpoints::call_each`] does.
+pub(crate) async fn send_wave(
+    endpoints: &Endpoints,
+    wave: &[&Step],
+    report: &mut dyn FnMut(usize, Result<Applied, Failure>),
+) {
+    let requests = Vec::from_iter(wave.iter().map(|step| step.request.clone()));
+    let policies = requests.iter().map(|request| match request {
+        Request::Policy(request) => Some(request.clone()),
+        _ => None,
+    });
+    if let Some(policies) = policies.collect::<Option<Vec<_>>>() {
+        let applied = |revision: u64| Applied { revision, signing_secret: None };
+        return set_policies(endpoints, &policies, &mut |position, result| report(position, result.map(applied))).await;
+    }
+    let logs_in = requests.iter().any(|request| matches!(request, Request::Upstream(_) | Request::Mirror(_)));
+    endpoints.call_each(if logs_in { CONNECT } else { WRITE }, OnRefusal::Stop, &requests, send, report).await;
+}
+
+async fn send(client: &Client, request: Request) -> Result<Applied, Status> {
     let revision = match request {
-        Request::Policy(request) => set_policy_in_turn(endpoints, request).await?,
-        Request::Principal(request) => endpoints.call(WRITE, request, Client::set_principal).await?.revision,
-        Request::RemovePrincipal(request) => endpoints.call(WRITE, request, Client::remove_principal).await?.revision,
-        Request::Group(request) => endpoints.call(WRITE, request, Client::set_group).await?.revision,
-        Request::Grant(request) => endpoints.call(WRITE, request, Client::set_grant).await?.revision,
-        Request::Role(request) => endpoints.call(WRITE, request, Client::set_role).await?.revision,
-        Request::RateLimit(request) => endpoints.call(WRITE, request, Client::set_rate_limit).await?.revision,
-        Request::Upstream(request) => endpoints.call(CONNECT, request, Client::add_upstream).await?.revision,
-        Request::RemoveUpstream(request) => endpoints.call(WRITE, request, Client::remove_upstream).await?.revision,
-        Request::Mirror(request) => endpoints.call(CONNECT, request, Client::add_mirror).await?.revision,
-        Request::ChangeMirror(request) => endpoints.call(WRITE, request, Client::change_mirror).await?.revision,
-        Request::Namespace(request) => endpoints.call(WRITE, request, Client::create_namespace).await?.revision,
-        Request::RemoveNamespace(request) => endpoints.call(WRITE, request, Client::remove_namespace).await?.revision,
-        Request::Signer(request) => endpoints.call(WRITE, request, Client::set_signer).await?.revision,
-        Request::Gate(request) => endpoints.call(WRITE, request, Client::set_gate).await?.revision,
-        Request::ScanDatabase(request) => endpoints.call(WRITE, request, Client::set_scan_database).await?.revision,
-        Request::ScanExceptions(request) => endpoints.call(WRITE, request, Client::set_scan_exceptions).await?.revision,
+        Request::Policy(request) => client.set_policy(request).await?.revision,
+        Request::Principal(request) => client.set_principal(request).await?.revision,
+        Request::RemovePrincipal(request) => client.remove_principal(request).await?.revision,
+        Request::Group(request) => client.set_group(request).await?.revision,
+        Request::Grant(request) => client.set_grant(request).await?.revision,
+        Request::Role(request) => client.set_role(request).await?.revision,
+        Request::RateLimit(request) => client.set_rate_limit(request).await?.revision,
+        Request::Upstream(request) => client.add_upstream(request).await?.revision,
+        Request::RemoveUpstream(request) => client.remove_upstream(request).await?.revision,
+        Request::Mirror(request) => client.add_mirror(request).await?.revision,
+        Request::ChangeMirror(request) => client.change_mirror(request).await?.revision,
+        Request::Namespace(request) => client.create_namespace(request).await?.revision,
+        Request::RemoveNamespace(request) => client.remove_namespace(request).await?.revision,
+        Request::Signer(request) => client.set_signer(request).await?.revision,
+        Request::Gate(request) => client.set_gate(request).await?.revision,
+        Request::ScanDatabase(request) => client.set_scan_database(request).await?.revision,
+        Request::ScanExceptions(request) => client.set_scan_exceptions(request).await?.revision,
         Request::Webhook(request) => {
-            let response = endpoints.call(WRITE, request, Client::change_webhook).await?;
-            return Ok((response.revision, Some(response.secret).filter(|secret| !secret.is_empty())));
+            let response = client.change_webhook(request).await?;
+            let signing_secret = Some(response.secret).filter(|secret| !secret.is_empty());
+            return Ok(Applied { revision: response.revision, signing_secret });
         }
     };
-    Ok((revision, None))
+    Ok(Applied { revision, signing_secret: None })
 }

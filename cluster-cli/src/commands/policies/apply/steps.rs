@@ -2,6 +2,9 @@
 
 pub(crate) use proto::admin::check_setting_request::Setting as Request;
 
+use std::collections::BTreeMap;
+
+use policy::Stage;
 use proto::admin::WarningCode;
 
 use super::resource::ResourceId;
@@ -18,7 +21,7 @@ pub(crate) enum Phase {
     SetGateInputs,
     /// Before a grant lets anyone push, and before a policy stops the scans that the gate keeps going.
     SetGates,
-    /// In the order of [`policy::plan`].
+    /// In the stages of [`policy::plan_in_stages`].
     Policies,
     ReduceRoles,
     RemoveMembers,
@@ -50,6 +53,8 @@ pub(crate) enum Phase {
 pub(crate) struct Step {
     pub(crate) id: ResourceId,
     pub(crate) phase: Phase,
+    /// Orders the steps of one phase that depend on each other.
+    pub(crate) stage: Stage,
     pub(crate) request: Request,
     /// What a node checks before anything changes: the part of the request that depends on no earlier step.
     pub(crate) check: Option<Request>,
@@ -65,6 +70,7 @@ impl Step {
         Step {
             id: id.clone(),
             phase,
+            stage: 0,
             check: Some(request.clone()),
             request,
             obsolete_warnings: &[],
@@ -73,7 +79,21 @@ impl Step {
         }
     }
 
+    pub(crate) fn in_stage(self, stage: Stage) -> Step {
+        Step { stage, ..self }
+    }
+
     pub(crate) fn unchecked_if(self, depends_on_earlier_step: bool) -> Step {
         if depends_on_earlier_step { Step { check: None, ..self } } else { self }
     }
+}
+
+/// Groups the steps into waves, none of them empty. The steps of a wave may take effect in any order, but only after
+/// all earlier waves.
+pub(crate) fn waves(steps: &[Step]) -> Vec<Vec<&Step>> {
+    let mut waves = BTreeMap::<(Phase, Stage), Vec<&Step>>::new();
+    for step in steps {
+        waves.entry((step.phase, step.stage)).or_default().push(step);
+    }
+    waves.into_values().collect()
 }

@@ -4,6 +4,7 @@ mod accounts;
 mod remotes;
 mod round_trip;
 mod supply_chain;
+mod waves;
 
 use credentials::Federation;
 use proto::admin::{CheckSettingResponse, Principal, SetPolicyRequest};

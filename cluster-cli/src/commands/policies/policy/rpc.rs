@@ -1,17 +1,21 @@
 //! Admin API calls for `policy`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
 use std::time::Duration;
 
 use domain::RepositoryName;
 use policy::Setting;
 use proto::admin::{
-    ListForeignSettingsRequest, SetPolicyRequest, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy,
+    ListForeignSettingsRequest, SetPolicyRequest, SetPolicyResponse, ShowPoliciesRequest, ShowPoliciesResponse,
+    TeamPolicy,
 };
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
+use crate::client::batch::OnRefusal;
 use crate::output::{Json, errln};
-use crate::{Client, Endpoints, Failure, READ, WRITE};
+use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
 
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -77,18 +81,63 @@ pub(crate) async fn fetch_policies(
     Ok(all)
 }
 
-/// Like [`set_policy`], for one of several requests.
-pub(crate) async fn set_policy_in_turn(endpoints: &Endpoints, request: &SetPolicyRequest) -> Result<u64, Failure> {
-    if request.placement.is_some() || request.remove || Setting::Placement.is_inherited_by(request) {
-        wait_for_placement(endpoints).await?;
+/// Sends the requests of one stage, and reports their revisions as [`Endpoints::call_each`] does.
+///
+/// A new placement is refused while the blobs of another prefix move. Most moves end with their own command, so the
+/// requests go together at first. After a refusal they start again one by one, in rounds of growing size.
+pub(crate) async fn set_policies(
+    endpoints: &Endpoints,
+    requests: &[SetPolicyRequest],
+    report: &mut dyn FnMut(usize, Result<u64, Failure>),
+) {
+    let mut waiting = Vec::from_iter(0..requests.len());
+    let mut round_size = waiting.len();
+    while !waiting.is_empty() {
+        let round = Vec::from_iter(waiting.iter().copied().take(round_size));
+        let sent = Vec::from_iter(round.iter().map(|position| requests[*position].clone()));
+        if sent.iter().any(may_move_blobs)
+            && let Err(failure) = wait_for_placement(endpoints).await
+        {
+            return report(round[0], Err(failure));
+        }
+        // A move in progress makes every node unavailable for such a request, so there is no point in failing over.
+        let send = async |client: &Client, request: SetPolicyRequest| {
+            let may_collide = round.len() > 1 && may_move_blobs(&request);
+            match client.set_policy(request).await {
+                Err(status) if may_collide && status.code() == Code::Unavailable && status.source().is_none() => {
+                    Err(Status::aborted(status.message()))
+                }
+                response => response,
+            }
+        };
+        let mut reported = BTreeSet::new();
+        let mut has_failed = false;
+        let receive = |index: usize, result: Result<SetPolicyResponse, Failure>| {
+            let is_refused = result.as_ref().is_err_and(|failure| failure.exit != Exit::Unavailable);
+            if !(is_refused && round.len() > 1 && may_move_blobs(&sent[index])) {
+                has_failed |= result.is_err();
+                reported.insert(round[index]);
+                report(round[index], result.map(|response| response.revision));
+            }
+        };
+        endpoints.call_each(WRITE, OnRefusal::Stop, &sent, send, receive).await;
+        if has_failed {
+            return;
+        }
+        round_size = if reported.len() < round.len() { 1 } else { 2 * round.len() };
+        waiting.retain(|position| !reported.contains(position));
     }
-    set_policy(endpoints, request).await
+}
+
+fn may_move_blobs(request: &SetPolicyRequest) -> bool {
+    request.placement.is_some() || request.remove || Setting::Placement.is_inherited_by(request)
 }
 
 /// A cluster runs one placement change at a time.
 async fn wait_for_placement(endpoints: &Endpoints) -> Result<(), Failure> {
     let (started, mut is_announced) = (Instant::now(), false);
-    while let Some(prefix) = fetch_policies(endpoints, None).await?.moving {
+    let first_page = ShowPoliciesRequest { repository: String::new(), from: Some(String::new()) };
+    while let Some(prefix) = endpoints.call(READ, &first_page, Client::show_policies).await?.moving {
         if started.elapsed() > PLACEMENT_WAIT_MAX {
             let message = format!("the placement change for {prefix:?} is still in progress");
             return Err(Failure::unavailable(message, "wait until `cluster-cli policy show` no longer reports it"));

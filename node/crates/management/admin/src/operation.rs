@@ -33,7 +33,7 @@ macro_rules! operations {
 
 operations! {
     // The runner also checks the role of the change itself.
-    View: DryRun, RunChange;
+    View: DryRun, RunChange, Batch;
     // Status and diagnostics.
     View: NodeStatus, ClusterStatus, Diagnose, Comparison, ListUnapplied;
     Operate: DebugInfo, Reload, Sync, Verify;

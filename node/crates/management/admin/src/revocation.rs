@@ -58,6 +58,10 @@ impl Recipients {
         Ok(Recipients(Vec::new()))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Waits briefly until they have applied `revision`, and describes those that have not.
     #[boxed]
     pub async fn confirm(&self, metadata: &Handle, revision: u64) -> Option<Unapplied> {

@@ -2,6 +2,7 @@
 //!
 //! The `node` crate has the other methods, which need an operator's key.
 
+mod batch;
 mod changes;
 mod scoped;
 
@@ -34,6 +35,7 @@ const CLI_INTENT: Intent =
     Intent { always_commit: true, skip_preview: true, skip_password_warning: true, fall_back_to_team_policy: true };
 
 const RUN_CHANGE: &str = "RunChange";
+const BATCH: &str = "Batch";
 
 /// Takes an encoded request, and returns the encoded response.
 type Query = fn(Context, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Error>>;
@@ -146,7 +148,7 @@ queries! {
 }
 
 pub fn is_change(method: &str) -> bool {
-    method == RUN_CHANGE || changes::find(method).is_some()
+    [RUN_CHANGE, BATCH].contains(&method) || changes::find(method).is_some()
 }
 
 pub fn has_method(method: &str) -> bool {
@@ -158,6 +160,9 @@ pub fn has_method(method: &str) -> bool {
 pub async fn call(context: Context, method: &str, request: Bytes) -> Result<Bytes, Error> {
     if method == RUN_CHANGE {
         return run_change(context, decode(request)?).await;
+    }
+    if method == BATCH {
+        return Ok(batch::serve(context, decode(request)?).await?.encode_to_vec().into());
     }
     if let Some(change) = changes::find(method) {
         let may_have_risks = method == "PreviewRollback" || proto::rpc::may_have_risks(method, &request);

@@ -3,6 +3,7 @@
 //! An operation implements [`Mutation`] for its input. [`Context::run`] does the rest, and returns a [`Change`].
 
 mod access;
+mod batch;
 mod change;
 mod cli_command;
 mod consent;
@@ -13,6 +14,7 @@ mod settings;
 mod write;
 
 pub use self::access::Access;
+pub(crate) use self::batch::{Batch, Ticket};
 pub use self::change::{Action, Change, Detail, Secret, Summary, Warning};
 pub use self::cli_command::CliCommand;
 pub use self::consent::Consent;

@@ -35,7 +35,7 @@ mod warnings;
 pub mod webhooks;
 
 pub use expiry::ExpiryRule;
-pub use plan::plan;
+pub use plan::{Stage, depth, plan, plan_in_stages};
 pub use risk::RiskKind;
 pub use rules::{GLOB_PATTERN, QuotaLimits, RetentionRules, parse_count, parse_period, parse_trash};
 pub use settings::{EVERYWHERE, PolicySettings, REGION_PATTERN, Setting};

@@ -10,20 +10,34 @@ use domain::Durability;
 use proto::admin::SetPolicyRequest;
 
 use crate::settings::{PolicySettings, Setting};
-use crate::tree::Policies;
+use crate::tree::{Policies, ancestors};
+
+/// Orders requests that depend on each other. The lowest comes first.
+pub type Stage = i32;
+
+/// The stage that puts parents before their children. Its negative does the reverse.
+pub fn depth(prefix: &str) -> Stage {
+    Stage::try_from(ancestors(prefix).count()).unwrap_or(Stage::MAX)
+}
 
 /// Creating or changing a single policy takes a single request.
 pub fn plan(current: &Policies, wanted: &Policies) -> Vec<SetPolicyRequest> {
+    plan_in_stages(current, wanted).into_iter().map(|(_, request)| request).collect()
+}
+
+/// The requests of [`plan`], each with its stage. The stages are just as safe in ascending order, and the requests of
+/// one stage in any order, because none of their prefixes is inside another.
+pub fn plan_in_stages(current: &Policies, wanted: &Policies) -> Vec<(Stage, SetPolicyRequest)> {
     let changed: Vec<&str> =
         current.prefixes_with(wanted).filter(|prefix| current.differs_at(wanted, prefix)).collect();
     let mut reached = current.clone();
     let mut requests = Vec::new();
     for prefix in changed.iter().rev() {
         let interim = interim_settings(current, wanted, prefix, changed.len() > 1);
-        requests.extend(step(&mut reached, prefix, interim.as_ref()));
+        requests.extend(step(&mut reached, prefix, interim.as_ref()).map(|request| (-depth(prefix), request)));
     }
     for prefix in changed {
-        requests.extend(step(&mut reached, prefix, wanted.own.get(prefix)));
+        requests.extend(step(&mut reached, prefix, wanted.own.get(prefix)).map(|request| (depth(prefix), request)));
     }
     requests
 }

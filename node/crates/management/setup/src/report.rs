@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use domain::text::{describe_io_error, escape_lines};
 
@@ -46,6 +47,16 @@ impl Error {
     }
 }
 
+static PRINT_NOTE: OnceLock<fn(&str)> = OnceLock::new();
+
+/// For a program that also draws on standard error. `print` must escape control characters.
+pub fn print_notes_with(print: fn(&str)) {
+    PRINT_NOTE.get_or_init(|| print);
+}
+
 pub(crate) fn note(line: &str) {
-    eprintln!("{}", escape_lines(line));
+    match PRINT_NOTE.get() {
+        Some(print) => print(line),
+        None => eprintln!("{}", escape_lines(line)),
+    }
 }

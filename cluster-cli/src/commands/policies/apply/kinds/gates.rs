@@ -69,7 +69,9 @@ impl Kind for GateKind {
             Request::Gate(SetGateRequest { prefix: id.name.clone(), settings, remove, team, ..Default::default() })
         };
         for (id, _, new) in transition.writes(|all| &all.gates) {
-            steps.push(Step::new(id, Phase::SetGates, request(id, Some(new.clone()))));
+            // A parent takes over a requirement before its child drops it.
+            let step = Step::new(id, Phase::SetGates, request(id, Some(new.clone())));
+            steps.push(step.in_stage(policy::depth(&id.name)));
         }
         for (id, _) in transition.removals(|all| &all.gates) {
             steps.push(Step::new(id, Phase::RemoveGates, request(id, None)));

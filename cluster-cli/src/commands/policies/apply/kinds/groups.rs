@@ -1,6 +1,7 @@
 //! `[[group]]`: the members of an operators' group or, for a team, of a team group.
 
 use domain::role::team_name;
+use itertools::Itertools as _;
 use proto::admin::{SetGroupRequest, WarningCode};
 
 use super::context::{Merge, Transition};
@@ -11,6 +12,9 @@ use crate::commands::policies::apply::{
 
 const KEYS: &[&str] = &["name", "members"];
 pub(crate) const SECTION: Section = Section { name: "group", label: "group", identity: "name", keys: KEYS };
+
+/// How many of the operators' groups a cluster lets one account join.
+const ACCOUNT_GROUPS_MAX: usize = 64;
 
 pub(crate) struct GroupKind;
 
@@ -38,7 +42,11 @@ impl Kind for GroupKind {
 
     fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let nobody = Names::new();
-        for id in transition.changed.iter().filter(|id| id.section == SECTION.name) {
+        // Groups that compete for an account's last places go one by one, so that the same one fails in every run.
+        let memberships = transition.target.groups.iter().filter(|(id, _)| team_name(&id.name).is_none());
+        let memberships = memberships.flat_map(|(_, members)| members).counts();
+        let is_crowded = memberships.into_values().any(|groups| groups > ACCOUNT_GROUPS_MAX);
+        for (position, id) in (0..).zip(transition.changed.iter().filter(|id| id.section == SECTION.name)) {
             let old = transition.current().groups.get(id).unwrap_or(&nobody);
             let new = transition.target.groups.get(id).unwrap_or(&nobody);
             let request =
@@ -64,7 +72,8 @@ impl Kind for GroupKind {
                 steps.push(step);
             }
             if !added.is_empty() {
-                steps.push(Step { check, ..Step::new(id, Phase::AddMembers, request(added, Vec::new())) });
+                let step = Step { check, ..Step::new(id, Phase::AddMembers, request(added, Vec::new())) };
+                steps.push(step.in_stage(if is_crowded { position } else { 0 }));
             }
         }
     }

@@ -46,12 +46,14 @@ impl Kind for NamespaceKind {
     fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, ..) in transition.writes(|all| &all.namespaces) {
             let request = CreateNamespaceRequest { namespace: id.name.clone(), may_exist: true, ..Default::default() };
-            steps.push(Step::new(id, Phase::CreateNamespaces, Request::Namespace(request)));
+            let step = Step::new(id, Phase::CreateNamespaces, Request::Namespace(request));
+            steps.push(step.in_stage(policy::depth(&id.name)));
         }
         // A nested namespace would be gone after its parent.
         for (id, _) in transition.removals(|all| &all.namespaces).into_iter().rev() {
             let request = RemoveNamespaceRequest { namespace: id.name.clone(), ..Default::default() };
-            steps.push(Step::new(id, Phase::RemoveNamespaces, Request::RemoveNamespace(request)));
+            let step = Step::new(id, Phase::RemoveNamespaces, Request::RemoveNamespace(request));
+            steps.push(step.in_stage(-policy::depth(&id.name)));
         }
     }
 

@@ -6,7 +6,7 @@ use domain::Durability;
 use domain::units::exact_duration;
 use itertools::Itertools as _;
 use policy::{
-    EVERYWHERE, EffectivePolicy, ExpiryRule, PolicySettings, QuotaLimits, RetentionRules, Setting, parse_trash,
+    EVERYWHERE, EffectivePolicy, ExpiryRule, PolicySettings, QuotaLimits, RetentionRules, Setting, Stage, parse_trash,
 };
 use proto::admin::{PreviewChangeRequest, SetPolicyRequest};
 use toml::Value;
@@ -79,7 +79,7 @@ impl Kind for PolicyKind {
     }
 
     fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
-        let step = |request: SetPolicyRequest| {
+        let step = |(stage, request): (Stage, SetPolicyRequest)| {
             // Whether these are valid depends on earlier steps, so `validate` checks them.
             let independent = SetPolicyRequest {
                 durability: None,
@@ -90,7 +90,7 @@ impl Kind for PolicyKind {
                 ..request.clone()
             };
             let id = SECTION.id(&request.prefix);
-            let step = Step::new(&id, Phase::Policies, Request::Policy(request));
+            let step = Step::new(&id, Phase::Policies, Request::Policy(request)).in_stage(stage);
             Step { check: Some(Request::Policy(independent)), ..step }
         };
         steps.extend(requests(transition).into_iter().map(step));
@@ -118,7 +118,7 @@ impl Kind for PolicyKind {
     }
 
     fn previews(&self, transition: &Transition<'_>, previews: &mut Vec<PreviewChangeRequest>) {
-        let policies = requests(transition);
+        let policies = Vec::from_iter(requests(transition).into_iter().map(|(_, request)| request));
         previews.extend((!policies.is_empty()).then(|| PreviewChangeRequest { policies, ..Default::default() }));
     }
 
@@ -138,17 +138,19 @@ impl Kind for PolicyKind {
     }
 }
 
-fn requests(transition: &Transition<'_>) -> Vec<SetPolicyRequest> {
+fn requests(transition: &Transition<'_>) -> Vec<(Stage, SetPolicyRequest)> {
     if transition.target.is_team {
         let own = |all: &Settings, prefix: &str| all.policies.own.get(prefix).cloned().unwrap_or_default();
         let request =
             |prefix: &str| own(transition.current(), prefix).request_to(&own(transition.target, prefix), prefix);
         let changed = transition.changed.iter().filter(|id| id.section == SECTION.name);
-        return changed.map(|id| SetPolicyRequest { team: true, ..request(&id.name) }).collect();
+        return changed
+            .map(|id| (policy::depth(&id.name), SetPolicyRequest { team: true, ..request(&id.name) }))
+            .collect();
     }
-    let mut requests = policy::plan(&transition.current().policies, &transition.target.policies);
+    let mut requests = policy::plan_in_stages(&transition.current().policies, &transition.target.policies);
     // A stored quota without limits differs from none, but a file cannot tell them apart.
-    requests.retain(|request| transition.changed.contains(&SECTION.id(&request.prefix)));
+    requests.retain(|(_, request)| transition.changed.contains(&SECTION.id(&request.prefix)));
     requests
 }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
+use runtime::pipeline;
 use state::command::{Command, TrashChange};
 use state::view::{Error, View};
 use tracing::debug;
@@ -13,7 +14,9 @@ use crate::context::cluster::blocking;
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 
-/// Pause between steps, so that other proposals are not starved.
+/// Steps that share a round trip. Other proposals wait while all of them are applied.
+const STEPS_AT_ONCE_MAX: usize = 16;
+/// Pause after those steps, so that other proposals are not starved.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// Shortest and longest pause after a round without progress.
 const IDLE_PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -47,8 +50,12 @@ async fn run_round(metadata: &Metadata) -> Result<bool, BoxError> {
     let reads = metadata.reads.clone();
     let steps = blocking(move || next_steps(&reads.local_view()?)).await?;
     let has_steps = !steps.is_empty();
-    for (origin, command) in steps {
-        metadata.writes.propose(origin, command).await?;
+    for steps in steps.chunks(STEPS_AT_ONCE_MAX) {
+        let mut proposals = Vec::new();
+        for (origin, command) in steps {
+            proposals.push(metadata.writes.propose(origin.clone(), command.clone()));
+        }
+        pipeline::try_run_all(proposals).await?;
         tokio::time::sleep(STEP_PAUSE).await;
     }
     Ok(has_steps)

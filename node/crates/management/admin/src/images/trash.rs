@@ -12,11 +12,12 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Reference, RepositoryName, Revision};
-use runtime::clock;
+use runtime::{clock, pipeline};
 use state::command::{Command, TrashChange};
 use state::outcome::Refusal;
 use state::rows::{Actions, TrashAction, TrashReport};
 use state::{Outcome, Resource, View};
+use tokio::sync::Semaphore;
 
 use self::request::parse_target;
 use self::wording::{Target, describe_job};
@@ -31,6 +32,12 @@ pub use self::request::{Scope, TAGS_MAX, TrashRequest};
 
 /// How long a change waits for the regions that the repository's durability requires.
 const DURABILITY_WAIT: Duration = Duration::from_secs(5);
+
+/// Images that one deletion fetches from an import's source at the same time.
+const FETCHES_MAX: usize = 16;
+
+/// The previews of jobs read whole repositories. They take turns, so that the first of many ends early.
+static JOB_PREVIEWS: Semaphore = Semaphore::const_new(4);
 
 type OperationResult = Result<TrashOperation, Error>;
 
@@ -189,11 +196,17 @@ async fn fetch_from_source(services: &Services, origin: &Origin, target: &Target
         return Ok(());
     }
     let references = Vec::from_iter(target.tags.iter().cloned().map(Reference::Tag).chain(target.reference.clone()));
-    for reference in references {
-        if !services.metadata.local_view()?.contains(&target.repository, &reference)? {
-            let stored = services.cache.store_for_deletion(&target.repository, &reference).await;
-            stored.map_err(|error| Error::unavailable(error, "retry when the import's source is reachable"))?;
-        }
+    for references in references.chunks(FETCHES_MAX) {
+        let fetches = Vec::from_iter(references.iter().map(|it| fetch_image(services, &target.repository, it)));
+        pipeline::try_run_all(fetches).await?;
+    }
+    Ok(())
+}
+
+async fn fetch_image(services: &Services, repository: &RepositoryName, reference: &Reference) -> Result<(), Error> {
+    if !services.metadata.local_view()?.contains(repository, reference)? {
+        let stored = services.cache.store_for_deletion(repository, reference).await;
+        stored.map_err(|error| Error::unavailable(error, "retry when the import's source is reachable"))?;
     }
     Ok(())
 }
@@ -252,6 +265,7 @@ async fn run(services: &Services, origin: Origin, target: &Target, change: Trash
         let (revision, first) =
             propose(services, Origin { is_dry_run: true, ..origin.clone() }, target, change.clone()).await?;
         if first.job.is_some() {
+            let _turn = JOB_PREVIEWS.acquire().await;
             let view = services.metadata.local_view()?;
             let preview = runtime::spawn_blocking(move || view.preview_trash_job(action, &repository, since));
             let report = preview.await??.map_err(|refusal| explain(services, target, refusal))?;

@@ -13,6 +13,7 @@ use state::rows::{Actions, Policy};
 use state::{Resource, View};
 use tokio_util::sync::CancellationToken;
 
+use super::batch::Ticket;
 use super::consent::Consent;
 use super::precondition::Precondition;
 use crate::error::LOGIN_HINT;
@@ -57,6 +58,8 @@ pub struct Context {
     pub precondition: Precondition,
     pub(crate) intent: Intent,
     pub(crate) consent: Option<Arc<Consent>>,
+    /// Set if the request is part of a batch.
+    pub(super) ticket: Option<Arc<Ticket>>,
     /// Shared by all contexts of one request.
     unapplied: Arc<Mutex<Option<Unapplied>>>,
 }
@@ -101,6 +104,7 @@ impl Context {
             precondition: Precondition::default(),
             intent: Intent::default(),
             consent: None,
+            ticket: None,
             unapplied: Arc::default(),
         })
     }
@@ -108,7 +112,7 @@ impl Context {
     /// The same request, with the newest local state and permissions.
     pub fn refreshed(&self) -> Result<Context, Error> {
         let context = Context::new(&self.backend, self.viewer.clone(), &self.address)?;
-        let context = Context { host: self.host.clone(), intent: self.intent, ..context };
+        let context = Context { host: self.host.clone(), intent: self.intent, ticket: self.ticket.clone(), ..context };
         let context = Context { consent: self.consent.clone(), unapplied: Arc::clone(&self.unapplied), ..context };
         Ok(context.with_dry_run(self.is_dry_run).with_precondition(self.precondition.clone()))
     }
@@ -135,6 +139,10 @@ impl Context {
     /// Changes then fail if they have a risk that `consent` does not accept.
     pub fn with_consent(self, consent: Arc<Consent>) -> Context {
         Context { consent: Some(consent), ..self }
+    }
+
+    pub(crate) fn with_ticket(self, ticket: Arc<Ticket>) -> Context {
+        Context { ticket: Some(ticket), ..self }
     }
 
     pub fn with_precondition(self, precondition: Precondition) -> Context {

@@ -8,6 +8,7 @@ use domain::Revision;
 use state::{Command, Condition, Resource};
 use tokio::time::timeout;
 
+use super::batch::Turn;
 use super::change::Change;
 use super::context::{Backend, Context};
 use super::plan::Plan;
@@ -58,6 +59,8 @@ pub struct Write {
     observed: Option<Condition>,
     /// The commands must fail if that version has changed.
     is_pinned: bool,
+    /// Held until the plan is made, if the change is part of a batch.
+    turn: Option<Turn>,
 }
 
 impl Context {
@@ -83,9 +86,14 @@ impl Context {
     pub(crate) async fn begin<T: Send>(&self, input: &dyn Mutation<T>) -> Result<Write, Error> {
         // A failed precondition reveals whether the resource exists, so authorize first.
         input.authorize(self)?;
-        let context = self.caught_up().await?;
+        let mut context = self.caught_up().await?;
+        let mut turn = None;
+        if let Some(ticket) = &self.ticket {
+            turn = ticket.take_turn().await?;
+            context = context.refreshed()?;
+        }
         input.authorize(&context)?;
-        Write::new(input.resource(&context), context)
+        Ok(Write { turn, ..Write::new(input.resource(&context), context)? })
     }
 
     /// The newest revision of this node, which includes the changes of this request.
@@ -145,7 +153,7 @@ impl Write {
             Some(resource) => Some(Condition { version: context.view().resource_version(&resource)?, resource }),
             None => None,
         };
-        let write = Write { context, observed, is_pinned: true };
+        let write = Write { context, observed, is_pinned: true, turn: None };
         write.check_precondition()?;
         Ok(write)
     }
@@ -154,6 +162,7 @@ impl Write {
     pub(crate) async fn run<T: Send>(&mut self, input: &dyn Mutation<T>) -> Result<Change<T>, Error> {
         input.authorize(self)?;
         let mut plan = input.plan(self).await.map_err(|error| self.refused(error))?;
+        drop(self.turn.take());
         if let Some(consent) = &self.consent {
             consent.check(&plan.change.risks, self.is_dry_run())?;
         }
@@ -171,7 +180,10 @@ impl Write {
                 plan.change.etag = self.current_etag()?;
             }
             if !self.is_dry_run() && revision > 0 {
-                plan.change.unapplied = recipients.confirm(&self.services().metadata, revision).await;
+                match &self.ticket {
+                    Some(ticket) => ticket.confirm_later(recipients, revision),
+                    None => plan.change.unapplied = recipients.confirm(&self.services().metadata, revision).await,
+                }
                 self.record_unapplied(plan.change.unapplied.as_ref());
             }
         }

@@ -6,9 +6,8 @@ use auth::Viewer;
 use boxed::boxed;
 use domain::Role;
 use domain::site::is_site_name;
-use futures_util::future::try_join_all;
 use itertools::Itertools as _;
-use runtime::clock;
+use runtime::{clock, pipeline};
 use state::SAFE_DEFAULTS_LEVEL;
 use state::command::{Command, DeploymentReport};
 
@@ -171,7 +170,8 @@ pub(super) async fn propose(write: &Write, commands: &[Command]) -> Result<(u64,
         if clock::now() > deadline {
             return Ok((write.applied_revision(), remaining as u64));
         }
-        try_join_all(batch.iter().map(|command| write.services().execute(write.origin(), command.clone()))).await?;
+        let proposals = Vec::from_iter(batch.iter().map(|it| write.services().execute(write.origin(), it.clone())));
+        pipeline::try_run_all(proposals).await?;
         remaining -= batch.len();
     }
     Ok((write.propose(last).await?, 0))

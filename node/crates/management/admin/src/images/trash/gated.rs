@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::Origin;
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
-use runtime::clock;
+use runtime::{clock, pipeline};
 use state::Outcome;
 use state::command::{Command, TrashChange};
 use state::rows::{TrashAction, TrashReport};
@@ -45,29 +45,43 @@ pub(super) async fn restore_skipped(
     if report.job.is_some() || report.skipped.count == 0 || !services.gates.covers(repository) {
         return Ok(None);
     }
-    let deadline = clock::now() + EVIDENCE_TIMEOUT;
-    let mut last = None;
-    for name in report.skipped.names.clone() {
-        let Ok(tag) = Tag::parse(&name) else { continue };
-        let Some(digest) = restorable_target(services, repository, &tag)? else { continue };
+    let mut candidates = Vec::new();
+    for tag in report.skipped.names.iter().filter_map(|name| Tag::parse(name).ok()) {
+        let target = restorable_target(services, repository, &tag)?;
         // The name may since have been deleted from an image that this restore is not about.
-        if report.digest.is_some_and(|image| image != digest) || clock::now() >= deadline {
-            continue;
-        }
-        let evidence = services.gates.evidence_for_tag(repository, &tag, digest, deadline).await;
-        // The restore has already changed the version that the request was conditional on.
-        let origin = Origin { evidence, condition: None, ..origin.clone() };
-        let reference = Reference::Tag(tag);
-        let change =
-            TrashChange::Image { action: TrashAction::Restore, repository: repository.clone(), reference, since };
-        let Ok(applied) = services.metadata.propose(origin, Command::Trash(change)).await else { continue };
-        if matches!(applied.outcome, Outcome::Trash(restored) if restored.tags.count > 0) {
-            report.skipped.count -= 1;
-            report.skipped.names.retain(|other| *other != name);
-            report.tags.count += 1;
-            report.tags.names.push(name);
-            last = Some(applied.revision);
+        if let Some(digest) = target.filter(|digest| report.digest.is_none_or(|image| image == *digest)) {
+            candidates.push((tag, digest));
         }
     }
+    let restore = |(tag, digest): (Tag, Digest)| restore_tag(services, origin, repository, since, tag, digest);
+    let restores = Vec::from_iter(candidates.into_iter().map(restore));
+    let mut last = None;
+    for (name, revision) in pipeline::run_all(restores).await.into_iter().flatten() {
+        report.skipped.count -= 1;
+        report.skipped.names.retain(|other| *other != name);
+        report.tags.count += 1;
+        report.tags.names.push(name);
+        last = last.max(Some(revision));
+    }
     Ok(last)
+}
+
+/// Returns the tag's name and the revision, if the tag is back.
+async fn restore_tag(
+    services: &Services,
+    origin: &Origin,
+    repository: &RepositoryName,
+    since: Option<Revision>,
+    tag: Tag,
+    digest: Digest,
+) -> Option<(String, Revision)> {
+    let evidence = services.gates.evidence_for_tag(repository, &tag, digest, clock::now() + EVIDENCE_TIMEOUT).await;
+    // The restore has already changed the version that the request was conditional on.
+    let origin = Origin { evidence, condition: None, ..origin.clone() };
+    let name = tag.to_string();
+    let reference = Reference::Tag(tag);
+    let change = TrashChange::Image { action: TrashAction::Restore, repository: repository.clone(), reference, since };
+    let applied = services.metadata.propose(origin, Command::Trash(change)).await.ok()?;
+    let is_restored = matches!(&applied.outcome, Outcome::Trash(restored) if restored.tags.count > 0);
+    is_restored.then_some((name, applied.revision))
 }

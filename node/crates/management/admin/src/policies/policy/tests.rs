@@ -133,7 +133,13 @@ fn run_plan(mut view: View, edits: BTreeMap<&str, Option<PolicySettings>>) -> Vi
         }
     }
     let mut model = current.clone();
-    for request in policy::plan(&current, &wanted) {
+    let mut staged = policy::plan_in_stages(&current, &wanted);
+    if staged.len().is_multiple_of(2) {
+        // The requests of a stage can arrive in any order.
+        staged.reverse();
+        staged.sort_by_key(|(stage, _)| *stage);
+    }
+    for (_, request) in staged {
         let command = Command::SetPolicy(to_command(&view, &mut model, &request).unwrap());
         view = view.after(&[command]).unwrap().unwrap();
         for name in PREFIXES.iter().skip(1).chain(&["other"]) {

@@ -40,7 +40,8 @@ pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, 
             Err(refusal) => {
                 let warning = format!("{repository} would still be in the trash: {refusal}");
                 findings.warnings.extend((!is_single).then_some(warning));
-                break;
+                // The other restores do not wait for this one.
+                continue;
             }
         }
         prefixes.extend(prefix);

@@ -8,6 +8,7 @@ use domain::{RepositoryName, Revision, Tag};
 use health::units::{count, thousands};
 use itertools::Itertools as _;
 use policy::{PolicySettings, QuotaLimits};
+use runtime::pipeline;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::View;
@@ -69,10 +70,15 @@ async fn set_up(context: &Context, request: &CreateNamespaceRequest) -> Result<C
         let policy = PolicySettings { quota, ..PolicySettings::default() };
         change = context.run(&policy.into_request(&request.namespace)).await?;
     }
+    let mut admins = Vec::new();
     for grantee in request.admins.clone() {
         let permissions = vec!["admin".to_owned()];
         let grant = PutGrant { prefix: request.namespace.clone(), grantee, permissions, ..PutGrant::default() };
-        change = change.then(grants::put(context, grant).await?);
+        admins.push(grants::put(context, grant));
+    }
+    for granted in pipeline::try_run_all(admins).await? {
+        let revision = change.revision.max(granted.revision);
+        change = Change { revision, ..change.then(granted) };
     }
     Ok(change)
 }
