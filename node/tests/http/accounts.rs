@@ -46,6 +46,7 @@ async fn push(fixture: &Fixture, repository: &str, tag: &str) {
 async fn new_namespace_is_visible_only_to_its_admin() {
     let fixture = Fixture::start().await;
     let lead = fixture.add_user("lead", "pull", "base").await;
+    fixture.operator.call(200, "DELETE /grants/base/lead", Null).await;
     let outsider = fixture.add_user("outsider", "admin", "web").await;
     let hidden = outsider.call(403, "GET /namespaces/shop/eu", Null).await;
     let body = json!({ "namespace": "shop/eu", "admin": "lead", "quota": { "tags": 5 } });
@@ -311,9 +312,30 @@ async fn namespaces_are_listed_for_those_who_may_pull_or_push_there() {
         json!({ "name": name, "admins": admins, "public": false, "state": "active", "created": false, "limited": true })
     };
     assert_eq!(dev.get("/namespaces").await["items"], json!([limited("pay"), limited("shop")]));
+    fixture.grant("dev", "push", "tools/ci").await;
+    assert_eq!(dev.get("/namespaces").await["items"], json!([limited("pay"), limited("shop"), limited("tools")]));
     dev.call(403, "GET /namespaces/pay", Null).await;
     let page = fixture.browser("dev").open("namespaces").await;
     assert!(page.contains("/console/repositories?prefix=pay") && !page.contains("namespace-web"), "{page}");
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_with_images_is_listed_as_a_namespace_without_being_created() {
+    let fixture = Fixture::start().await;
+    fixture.add_user("lead", "admin", "org/eu").await;
+    for name in ["alpine", "app", "app-x/api", "app/api", "app/web", "app0/api", "org/eu/api"] {
+        push(&fixture, name, "v1").await;
+    }
+    let names = async |caller: &Api| {
+        let listed = caller.get("/namespaces").await;
+        Vec::from_iter(listed["items"].as_array().unwrap().iter().map(|item| item["name"].as_str().unwrap().to_owned()))
+    };
+    assert_eq!(names(&fixture.operator).await, ["app", "app-x", "app0", "org/eu"]);
+    assert_eq!(fixture.operator.get("/namespaces/app").await["state"], "active");
+    assert_eq!(names(&fixture.add_user("dev", "pull", "app/api").await).await, ["app"]);
+    push(&fixture, "org/us/api", "v1").await;
+    assert_eq!(names(&fixture.operator).await, ["app", "app-x", "app0", "org", "org/eu"]);
     fixture.stop().await;
 }
 

@@ -116,9 +116,10 @@ fn check_name(current: &str, wanted: &str, config: &Path, certificate: &Source) 
     commands.extend([
         format!("sudo cluster-cli dns set {wanted} --yes"),
         "sudo cluster-cli dns delegation    # add these records to the parent zone".to_owned(),
+        "sudo cluster-cli status --check    # repeat until it passes".to_owned(),
         format!("sudo sed -i '/^public_url/s/{current}/{wanted}/' {config}    # on each machine"),
         "sudo systemctl restart longshore    # on each machine".to_owned(),
-        format!("sudo cluster-cli dns remove-name {current}    # once `status --check` passes"),
+        format!("sudo cluster-cli dns remove-name {current}"),
     ]);
     let message = format!("the registry is already named {current}, and only these commands change that to {wanted}:");
     Err(Failure::refused(message, format!("run them in this order, or repeat `init` with --name {current}"))
@@ -239,7 +240,7 @@ mod tests {
         let certificate = Source::Given(GivenCert::default());
         assert_eq!(check_name("r.example.com", "r.example.com", config, &certificate), Ok(()));
         let failure = check_name("r.exmaple.com", "r.example.com", config, &certificate).unwrap_err();
-        let steps = ["cert set", "dns set r.example.com", "delegation", "node.toml", "restart", "name r.exmaple.com"];
+        let steps = ["cert set", "set r.example.com", "delegation", "check", "toml", "restart", "name r.exmaple.com"];
         assert_eq!(failure.details.len(), steps.len());
         assert!(failure.details.iter().zip(steps).all(|(line, step)| line.contains(step)), "{failure}");
     }

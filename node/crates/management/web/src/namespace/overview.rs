@@ -53,7 +53,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
         (ui::panel(parts::paged(&request, &page, ui::table("Namespaces", &["Namespace", "Admins"], rows), empty)))
     };
     Ok(Page::new(Nav::Namespaces, "Namespaces", body)
-        .subtitle("The repository prefixes that teams run themselves.")
+        .subtitle("The repository prefixes that you may use or manage.")
         .actions(parts::create_button(&request, "New namespace", NEW)))
 }
 

@@ -79,11 +79,15 @@ const FIELDS: &[(&str, &str)] = &[
 
 /// How a line of a dry run starts, and how it starts once the change is made.
 const OPENINGS: &[(&str, &str)] = &[
+    ("Add ", "Added "),
     ("Change ", "Changed "),
     ("Delete ", "Deleted "),
     ("End ", "Ended "),
     ("Grant ", "Granted "),
+    ("Remove ", "Removed "),
     ("Revoke ", "Revoked "),
+    ("The current secret stops working immediately", "The previous secret stopped working"),
+    ("The current secret keeps ", "The previous secret keeps "),
     ("this overrides ", "this overrode "),
     ("this ends ", "this ended "),
     ("this removes ", "this removed "),

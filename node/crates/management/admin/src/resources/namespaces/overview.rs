@@ -1,6 +1,6 @@
 //! The list of namespaces, and the overview of one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use state::view::Belonging;
@@ -29,7 +29,35 @@ fn namespaces(context: &Context) -> Result<BTreeMap<String, bool>, Error> {
             all.entry(prefix.to_owned()).or_insert(false);
         }
     }
+    let unmanaged = unmanaged(context, &all)?;
+    all.extend(unmanaged.into_iter().map(|name| (name, false)));
     Ok(all)
+}
+
+/// The namespaces that exist only through grants or images: the first component of each name that the caller may pull,
+/// unless one of `managed` covers that name. This reads about one repository for each namespace.
+fn unmanaged(context: &Context, managed: &BTreeMap<String, bool>) -> Result<BTreeSet<String>, Error> {
+    let namespace_of = |name: &str| {
+        let outermost = policy::ancestors(name).filter(|prefix| managed.contains_key(*prefix)).last();
+        outermost.or_else(|| name.split('/').next()).unwrap_or_default().to_owned()
+    };
+    let granted = context.access().readable_prefixes(context.viewer().name());
+    let mut found = BTreeSet::from_iter(granted.iter().map(|prefix| namespace_of(prefix)));
+    let mut after: Option<String> = None;
+    while context.visibility().is_all()
+        && let Some(repository) = context.view().repositories(after.as_deref(), 1)?.pop()
+    {
+        let namespace = namespace_of(repository.as_str());
+        if namespace == repository.as_str() {
+            after = Some(namespace);
+        } else {
+            // `~` sorts after every character of a name.
+            after = Some(format!("{namespace}/~"));
+            found.insert(namespace);
+        }
+    }
+    found.retain(|name| !name.is_empty() && !managed.contains_key(name));
+    Ok(found)
 }
 
 /// `is_created` is `None` for a prefix that is not a namespace.
@@ -111,8 +139,8 @@ pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) 
         let policies = crate::policies::policy::read(view, &[namespace.as_str()])?;
         let effective = policies.effective(&namespace);
         let has_quota = |prefix: &str| policies.own.get(prefix).is_some_and(|own| own.quota.is_some());
-        let NamespaceSummary { name, admins, public, state, .. } =
-            summary(context, namespace.clone(), namespaces(context)?.get(&namespace).copied())?;
+        let is_created = namespaces(context)?.get(&namespace).copied();
+        let NamespaceSummary { name, admins, public, state, .. } = summary(context, namespace.clone(), is_created)?;
         Ok(Namespace {
             name,
             admins,
