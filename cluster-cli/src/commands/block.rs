@@ -71,7 +71,13 @@ pub(crate) async fn run(command: BlockCommand) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Failed, message, "repeat the command after all nodes are upgraded"));
     }
     warn(&response.warnings);
-    common.output.print(&response, |colour| render(&request, &response, colour))
+    common.output.print(&response, |colour| render(&request, &response, colour))?;
+    if response.partial {
+        let message = "the block is incomplete, because the layers of a platform are unknown";
+        let hint = "run the command again when the registry or its upstream has that platform";
+        return Err(Failure::failed(message, hint));
+    }
+    Ok(())
 }
 
 fn render(request: &SetBlockRequest, response: &SetBlockResponse, colour: bool) -> String {

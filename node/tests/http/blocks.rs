@@ -279,6 +279,9 @@ async fn derived_images_are_listed_and_blocked_for_every_platform() {
     source.set_down(true);
     let partial = based_on(&fixture, "hub/base", "v1", "", 0).await;
     assert!(partial.partial && partial.warnings[0].contains("linux/arm64"), "{partial:?}");
+    assert!(try_block(&fixture, "hub/base:v1", true).await.unwrap().partial);
+    assert_eq!(get_manifest(&fixture, "shop/api", "v1").await, 403);
+    assert_eq!(get_manifest(&fixture, "web/app", "arm").await, 200);
     source.set_down(false);
     tests::wait::until("the upstream is asked again", tests::cluster::WAIT_TIMEOUT, || async {
         let response = based_on(&fixture, "hub/base", "v1", "", 0).await;
@@ -291,7 +294,7 @@ async fn derived_images_are_listed_and_blocked_for_every_platform() {
     assert_eq!(second.next, None);
 
     let done = try_block(&fixture, "hub/base:v1", true).await.unwrap();
-    assert_eq!((done.layers.len(), done.stored_count), (2, 3));
+    assert_eq!((done.layers.len(), done.stored_count, done.partial), (2, 3, false));
     block(&fixture, "hub/base:v1").await;
     let images =
         [("hub/base", "v1", 403), ("shop/api", "v1", 403), ("web/app", "arm", 403), ("web/app", "sibling", 200)];

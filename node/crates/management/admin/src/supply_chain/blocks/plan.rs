@@ -88,6 +88,7 @@ pub(super) fn create(
     response.digest = digest.to_string();
     response.parts = contents.manifests.iter().map(Digest::to_string).collect();
     response.layers = known_layers(view, &digest, &layers)?;
+    response.partial = added.missing.is_some();
 
     let image = match &name {
         Some((repository, _)) if request.derived => format!("{repository}@{digest}"),
