@@ -95,6 +95,7 @@ pub(crate) async fn export(options: Export) -> Result<(), Failure> {
     let action = match to {
         None => "dry run: nothing was written; the export would be".to_owned(),
         Some(to) if inventory_only => format!("inventory written to {}", to.display()),
+        Some(to) if unchecked_blobs > 0 => format!("export written to {}", to.display()),
         Some(to) => format!("export verified and written to {}", to.display()),
     };
     outln!("{action} at revision {}", units::thousands(summary.revision));
