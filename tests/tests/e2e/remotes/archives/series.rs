@@ -29,6 +29,9 @@ async fn incremental_export_includes_what_its_base_has_lost() {
     let files = read_files(&second);
     assert_eq!([missing, corrupt, intact].map(|path| files.contains_key(&path)), [true, true, false]);
     assert_eq!(site.export(&format!("team --output {third} --since {second}")).await["unchecked_blobs"], 4);
+    let listed = format!("export team --output {} --since {full}/longshore-inventory.txt", site.path("fourth"));
+    let printed = site.cli.run(&listed).await;
+    assert!(printed.contains("not checked: 6") && !printed.contains("verified"), "{printed}");
 }
 
 #[tokio::test]
@@ -55,7 +58,8 @@ async fn older_export_moves_no_tag_back_unless_it_overwrites() {
     assert!(target.import_problems("late", &older).await.contains("newer export"));
     target.cli.run("import finish late --yes").await;
     target.assert_serves("team/app", "prod", &image(3)).await;
-    target.assert_serves("team/app", "leak", &image(2)).await;
+    target.assert_lacks("team/app/manifests/leak").await;
+    target.assert_lacks(&format!("team/app/manifests/{}", image(2).manifest.digest)).await;
     target.cli.run("import cancel newer --yes").await;
     assert!(target.import_problems("forgetful", &older).await.contains("a later push"));
     target.cli.run("import finish forgetful --yes").await;

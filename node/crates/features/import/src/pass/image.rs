@@ -100,7 +100,7 @@ pub(super) async fn visit(
 ) -> Result<bool, Failure> {
     let is_ignored = pass.is_cache(&repository.source, &repository.target)?
         || pass.is_overtaken(&repository.target)
-        || pass.is_left_to_successor(repository, &entry.reference);
+        || pass.leaves_to_successor(repository, &entry.reference);
     if is_ignored || pass.should_skip_partial(repository, &entry.reference).await? {
         let mut tally = pass.tally.lock();
         if pass.mode == Mode::Verify {

@@ -5,11 +5,12 @@ use state::access::covers;
 use state::command::Ingest;
 use state::rows::{TagOrder, TagRow};
 
-use super::Pass;
 use super::listing::Repository;
+use super::{Mode, Pass};
 use crate::failure::Failure;
 use crate::job::Job;
 use crate::settings::ExportId;
+use crate::tally::ProblemKind;
 
 /// True if `job`, which reads `export`, must leave the work of `other` alone. Restores order themselves, and
 /// `--overwrite` applies to everything that existed before the job.
@@ -58,17 +59,26 @@ impl Pass {
         !self.successors_for(source, target).is_empty()
     }
 
-    /// True if a job that started later has replaced the image, or has deleted it on purpose.
-    pub(super) fn is_left_to_successor(&self, repository: &Repository, image: &Reference) -> bool {
-        self.successors_for(&repository.source, &repository.target).into_iter().any(|job| {
+    /// True if a job with a newer export has replaced the image, or has deleted it on purpose. If that job came first,
+    /// the user may expect the image back, so this reports a conflict.
+    pub(super) fn leaves_to_successor(&self, repository: &Repository, image: &Reference) -> bool {
+        let is_later = |job: &Job| job.row.created > self.job.row.created;
+        let successor = self.successors_for(&repository.source, &repository.target).into_iter().find(|job| {
             let options = &job.settings.options;
             let is_selected = match image {
                 Reference::Tag(tag) => options.selects_tag(tag.as_str()),
                 Reference::Digest(_) => options.tags.is_empty(),
             };
             let prunes = options.prune || !job.settings.replays.is_empty();
-            prunes && is_selected && job.row.created > self.job.row.created
-        })
+            prunes && is_selected && (is_later(job) || !self.job.settings.options.restore)
+        });
+        if let Some(job) = successor.filter(|job| !is_later(job) && self.mode != Mode::Verify) {
+            let name = &job.row.name;
+            let reason =
+                format!("import `{name}` has loaded a newer export, and only --overwrite goes back to this one");
+            self.tally.lock().report(ProblemKind::Conflict, repository.target.as_str(), "", &reason);
+        }
+        successor.is_some()
     }
 
     /// Why an existing tag is newer than this export's, which was pushed at `exported_ms`.
