@@ -90,7 +90,7 @@ pub fn warnings<'a>(nodes: impl IntoIterator<Item = &'a Node>, have_all_answered
 /// The blobs of an expired backup are deleted by the first backup after their grace period.
 fn retention_ms(schedule: &BackupSchedule) -> Option<u64> {
     let interval_ms = schedule.interval_ms;
-    let pruning_ms = if schedule.stores_blobs { backup_grace_ms(interval_ms).saturating_add(interval_ms) } else { 0 };
+    let pruning_ms = backup_grace_ms(interval_ms).saturating_add(interval_ms);
     Some(interval_ms.saturating_mul(schedule.keep?).saturating_add(pruning_ms))
 }
 
@@ -101,9 +101,9 @@ pub fn describe_retention(nodes: &[Node], have_all_answered: bool, now_ms: u64) 
     const UNKNOWN: &str = "A member that did not answer may have backups that hold the layers.";
     let schedules = nodes.iter().filter_map(|node| node.backups.as_ref()).collect_vec();
     let holds_layers = schedules.iter().any(|schedule| schedule.stores_blobs);
-    let what = if holds_layers { "the layers" } else { "the manifests" };
-    let relevant = schedules.into_iter().filter(|schedule| schedule.stores_blobs == holds_layers);
-    let Some(kept_ms) = relevant.filter_map(retention_ms).max() else {
+    let what = if holds_layers { "the layers" } else { "the manifests, and any layers from before `blobs = false`," };
+    // A member that has stopped storing blobs keeps its earlier backups, so every schedule counts.
+    let Some(kept_ms) = schedules.into_iter().filter_map(retention_ms).max() else {
         return (!have_all_answered).then(|| UNKNOWN.to_owned());
     };
     let is_stuck = |code: &str| {
@@ -195,5 +195,15 @@ mod tests {
         assert!(sentence.contains("the layers until about 1970-02-02 00:00"), "{sentence}");
         assert_eq!(retention([None, None], true), None);
         assert!(retention([None, None], false).is_some());
+    }
+
+    #[test]
+    fn purge_counts_the_layers_from_before_blobs_were_turned_off() {
+        let metadata = BackupSchedule { interval_ms: 24 * HOUR_MS, keep: Some(30), stores_blobs: false, ..complete(1) };
+        for other in [None, Some(complete(1))] {
+            let nodes = cluster([Some(metadata.clone()), other]).reachable_nodes().cloned().collect_vec();
+            let sentence = describe_retention(&nodes, true, 0).unwrap();
+            assert!(sentence.contains("layers") && sentence.contains("1970-02-02 00:00"), "{sentence}");
+        }
     }
 }
