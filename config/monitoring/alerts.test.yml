@@ -339,6 +339,35 @@ tests:
         alertname: LongshoreStateDiverged
         exp_alerts: []
 
+  - name: LongshoreSplitBrain fires
+    interval: 1m
+    input_series:
+      - series: longshore_split_brain_nodes{job="longshore",region="paris"}
+        values: 1+0x90
+      - series: longshore_split_brain_nodes{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshoreSplitBrain
+        exp_alerts:
+          - exp_labels: { severity: critical, job: longshore }
+            exp_annotations:
+              summary: A former node serves as a separate registry
+              description: Run `cluster-cli status`, which names the node and the repair.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoresplitbrain
+
+  - name: LongshoreSplitBrain is silent (the node was stopped)
+    interval: 1m
+    input_series:
+      - series: longshore_split_brain_nodes{job="longshore",region="paris"}
+        values: 1+0x5 0+0x84
+      - series: longshore_split_brain_nodes{job="longshore",region="tokyo"}
+        values: 0+0x90
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LongshoreSplitBrain
+        exp_alerts: []
+
   - name: LongshoreHighErrorRate fires
     interval: 1m
     input_series:

@@ -117,6 +117,16 @@ groups:
           description: Keep the logs of all nodes, and follow the runbook before you change anything.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorestatediverged
 
+      - alert: LongshoreSplitBrain
+        expr: max by (job) (longshore_split_brain_nodes) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A former node serves as a separate registry
+          description: Run `cluster-cli status`, which names the node and the repair.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshoresplitbrain
+
   - name: longshore-requests
     rules:
       - alert: LongshoreHighErrorRate

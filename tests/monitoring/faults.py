@@ -274,6 +274,20 @@ def backup_is_restored_without_keys() -> None:
     shutil.rmtree("virginia")
 
 
+def backup_is_restored_twice() -> None:
+    """Neither machine runs while the other is restored, so the command cannot refuse."""
+    machines = ("virginia", "tokyo")
+    with fires("SplitBrain"):
+        for name in machines:
+            run("longshore-node", "restore", "keyless.backup", "--region", name, "--without-keys",
+                "--config", f"{name}.toml")
+        for name in machines:
+            start_node(name)
+    for name in machines:
+        regions.kill(name)
+        shutil.rmtree(name)
+
+
 def node_starts_without_its_volume() -> None:
     with fires("NotReady", instance=TOKYO):
         regions.destroy()
@@ -344,6 +358,7 @@ CHECKS = [
     alerts_end_after_the_repairs,
     nodes_crash_one_by_one,
     backup_is_restored_without_keys,
+    backup_is_restored_twice,
     node_starts_without_its_volume,
     members_of_a_region_crash_one_by_one,
     link_corrupts_a_raft_entry,

@@ -109,6 +109,10 @@ pub(crate) async fn monitor_cluster(server: Arc<Server>) {
     server.metrics.observe_lost_secrets(move || {
         phase.get().services().and_then(|services| admin::secrets::lost(&services).ok()).map_or(0, |lost| lost.len())
     });
+    let phase = server.phase.clone();
+    server.metrics.observe_split_brain(move || {
+        phase.get().services().map_or(0, |services| services.checks.separate_nodes.lock().len())
+    });
     if let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten() {
         Arc::clone(&server.monitor).run(services, Arc::new(move || node_status(&server)), token).await;
     }

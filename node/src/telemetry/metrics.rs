@@ -49,6 +49,10 @@ impl Metrics {
         self.observe(move || vec![(names::LOST_SECRETS, count().into())]);
     }
 
+    pub(crate) fn observe_split_brain(&self, count: impl Fn() -> usize + Send + Sync + 'static) {
+        self.observe(move || vec![(names::SPLIT_BRAIN_NODES, count().into())]);
+    }
+
     /// Calls `read` at every scrape.
     fn observe(&self, read: impl Fn() -> Samples + Send + Sync + 'static) {
         self.0.lock().register_collector(Box::new(NodeCollector(Box::new(read))));

@@ -78,6 +78,8 @@ metrics! {
     UNAVAILABLE_IMAGES Gauge "longshore_unavailable_images" "Tags whose image cannot be pulled, as this node sees it";
     BLOCKED_PREFIXES Gauge "longshore_blocked_prefixes" "Prefixes that cannot take pushes, as this node sees it";
     LOST_SECRETS Gauge "longshore_lost_secrets" "Secrets and keys that a restore lost";
+    SPLIT_BRAIN_NODES Gauge "longshore_split_brain_nodes"
+        "Nodes from before a restore or recovery that serve as a separate registry";
     UNDER_REPLICATED_BLOBS Gauge "longshore_alone_blobs" "Under-replicated blobs whose only replica is in this region";
     UNDER_REPLICATED_BYTES Gauge "longshore_alone_bytes"
         "Total size of the under-replicated blobs whose only replica is in this region";

@@ -104,6 +104,7 @@ async fn restore_waits_for_the_old_node_to_stop_and_reports_its_return() {
     cluster.restart(0);
     let socket = format!("unix:{}", cluster.regions[1].data().join("admin.sock").display());
     await_output(&Operator(socket), "status --json", "split_brain").await;
+    assert_eq!(tests::metrics::metric(&cluster.regions[1], "longshore_split_brain_nodes").await, Ok(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
