@@ -137,7 +137,7 @@ async fn report(options: DeployedReport) -> Result<(), Failure> {
         if response.remaining == 0 {
             warn(&response.warnings);
             common.output.print(&response, |_| render_report(&response, dry_run))?;
-            return require_permission(&response);
+            return require_permission(&response).and_then(|()| require_kinds(&response));
         }
         let next = common.endpoints.call(call, &request, Client::report_deployments).await?;
         (response.revision, response.remaining) = (next.revision, next.remaining);
@@ -163,6 +163,14 @@ fn require_permission(response: &ReportDeploymentsResponse) -> Result<(), Failur
     Err(Failure::failed(
         format!("the account may no longer report {first}, so newly deployed images there are not protected"),
         format!("ask an admin of the namespace to run `cluster-cli grant {account} report {first}`"),
+    ))
+}
+
+fn require_kinds(response: &ReportDeploymentsResponse) -> Result<(), Failure> {
+    let Some(first) = response.missed_kinds.first() else { return Ok(()) };
+    Err(Failure::failed(
+        format!("the report is incomplete, because {} could not be listed", escape(first)),
+        "add the kinds in the warnings to the service account's ClusterRole, or check the API server",
     ))
 }
 

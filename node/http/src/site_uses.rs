@@ -28,7 +28,8 @@ pub(super) async fn serve(shared: &HttpState, parts: &Parts, client: &Client, bo
     let address = request_source::grant_address(&parts.extensions);
     let scope = Scope::new(shared.authorizer.listable_prefixes(client, address)?);
     if let Some(name) = query.get("deployed") {
-        return list_deployed(shared, &scope, RepositoryName::parse(name).map_err(ApiError::unsupported)?).await;
+        let repository = RepositoryName::parse(name).map_err(ApiError::unsupported)?;
+        return list_deployed(shared, client, &scope, repository).await;
     }
     for image in &report.images {
         let (name, digest) = image.split_once('@').unwrap_or_default();
@@ -52,12 +53,18 @@ pub(super) async fn serve(shared: &HttpState, parts: &Parts, client: &Client, bo
     headers::finish(Response::builder().header(header::CONTENT_TYPE, "application/json"), Body::from(body))
 }
 
-async fn list_deployed(shared: &HttpState, scope: &Scope, repository: RepositoryName) -> HttpResult {
+async fn list_deployed(shared: &HttpState, client: &Client, scope: &Scope, repository: RepositoryName) -> HttpResult {
     // Security control: site-deployed-scope
     if !scope.covers(repository.as_str()) {
         return Err(ApiError::denied("this needs the permission `pull` on the repository"));
     }
-    let reply = shared.sites.deployed(repository).await.map_err(ApiError::unavailable)?;
+    let mut reply = shared.sites.deployed(repository).await.map_err(ApiError::unavailable)?;
+    // The public must not learn which release runs. A site finds those images through their tags.
+    // Security control: site-deployed-anonymous
+    if client.name().is_none() && !client.is_unrestricted() {
+        reply.untagged_only = true;
+        reply.deployed.iter_mut().for_each(|listed| listed.retain(|manifest| !manifest.tagged));
+    }
     let body = serde_json::to_vec(&reply).map_err(|error| ApiError::internal(&error))?;
     headers::finish(Response::builder().header(header::CONTENT_TYPE, "application/json"), Body::from(body))
 }

@@ -126,8 +126,11 @@ async fn unlisted_kind_keeps_its_entries_and_shows_in_the_status() {
     let unlisted_kinds = vec!["rollouts.argoproj.io".to_owned()];
     let response = send(&fixture.operator, ReportDeploymentsRequest { unlisted_kinds, ..pods.clone() }).await.unwrap();
     assert_eq!((response.added, response.released), (1, 1));
+    assert_eq!(response.missed_kinds, ["rollouts.argoproj.io"]);
     assert!(is_incomplete(&fixture).await);
-    assert_eq!(send(&fixture.operator, pods).await.unwrap().released, 1);
+    let unlisted_kinds = vec!["configmaps".to_owned()];
+    let response = send(&fixture.operator, ReportDeploymentsRequest { unlisted_kinds, ..pods }).await.unwrap();
+    assert_eq!((response.released, response.missed_kinds.len()), (1, 0));
     assert!(!is_incomplete(&fixture).await);
     fixture.stop().await;
 }
@@ -170,5 +173,19 @@ async fn only_a_client_that_may_pull_learns_the_deployed_digests() {
     assert_eq!(robot.send(query()).await.status, StatusCode::FORBIDDEN);
     fixture.grant("ship", "pull", "pay").await;
     assert!(robot.send(query()).await.text().contains(&running.manifest.digest));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn anonymous_client_learns_only_the_deployed_digests_without_a_tag() {
+    let fixture = Fixture::start().await;
+    let replaced = push(&fixture, "public/app", "v1", 1).await.manifest.digest;
+    push(&fixture, "public/app", "v1", 2).await;
+    send(&fixture.operator, request(&format!("public/app:v1 public/app@{replaced}"))).await.unwrap();
+    fixture.grant("*", "pull", "public").await;
+    let query = HttpRequest::new(Method::POST, "/v2/_events?deployed=public/app");
+    let reply = fixture.anonymous().expect(200, query.payload(Payload::Literal("{}".into()))).await;
+    let untagged = serde_json::json!([{ "digest": replaced, "tagged": false }]);
+    assert_eq!(reply, serde_json::json!({ "deployed": untagged, "untagged_only": true }));
     fixture.stop().await;
 }

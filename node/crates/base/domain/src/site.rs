@@ -155,6 +155,8 @@ pub struct SiteBlock {
 pub struct DeployedReply {
     /// `None` from a release that cannot tell.
     pub deployed: Option<Vec<DeployedManifest>>,
+    /// The manifests that have a tag are left out, because the client has not logged in.
+    pub untagged_only: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

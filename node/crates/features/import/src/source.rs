@@ -25,11 +25,17 @@ pub const ENTRIES_MAX: usize = 1_000_000;
 /// The message of a failure names the object and the cause.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 pub type Referrers = Option<Vec<Digest>>;
-/// Each digest with whether it has a tag. `None` if the source may have deployed images, but does not say which.
-pub type Deployed = Option<Vec<(Digest, bool)>>;
 pub type BlobStream = BoxStream<'static, Result<Bytes, Failure>>;
 /// Pages of names in any order, including invalid ones. After an error, the next item is the same page again.
 pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, Failure>>;
+
+#[derive(Default)]
+pub struct Deployed {
+    /// Each digest with whether it has a tag.
+    pub manifests: Vec<(Digest, bool)>,
+    /// The source hides the tagged ones from an anonymous client.
+    pub is_untagged_only: bool,
+}
 
 /// A listing that `read` returns in one piece.
 fn one_page<'a>(read: impl Fn() -> Reply<'a, Vec<String>> + Send + 'a) -> Listing<'a> {
@@ -132,9 +138,9 @@ pub trait Source: Send + Sync {
     /// The manifests to copy even if no tag reaches them. It may include tagged manifests.
     fn manifests<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Vec<Digest>>;
 
-    /// The manifests that clusters report as deployed to the source.
-    fn deployed<'a>(&'a self, _repository: &'a RepositoryName) -> Reply<'a, Deployed> {
-        Box::pin(async { Ok(Some(Vec::new())) })
+    /// The manifests that clusters report as deployed to the source. `None` if it does not say which ones those are.
+    fn deployed<'a>(&'a self, _repository: &'a RepositoryName) -> Reply<'a, Option<Deployed>> {
+        Box::pin(async { Ok(Some(Deployed::default())) })
     }
 
     /// The digest that a tag has now. It is cheap, but only [`Source::manifest`] proves it.

@@ -59,7 +59,7 @@ fn list_deployed(view: &View, repository: &RepositoryName) -> Result<DeployedRep
         let tagged = !view.tags_of(repository, &digest, 1)?.is_empty();
         deployed.push(DeployedManifest { digest: digest.to_string(), tagged });
     }
-    Ok(DeployedReply { deployed: Some(deployed) })
+    Ok(DeployedReply { deployed: Some(deployed), untagged_only: false })
 }
 
 /// The reply, and the row to store, if any.

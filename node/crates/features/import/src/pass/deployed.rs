@@ -13,6 +13,7 @@ use crate::tally::ProblemKind;
 const UNKNOWN_ITEM: &str = "deployed-images";
 const UNKNOWN_REASON: &str = "the source does not say which images are deployed, so those without a tag may be missing \
      here; upgrade it, or report your clusters to this registry";
+const FILTERED: &str = "whether --tags leaves out deployed images, because the source names those only after a login";
 
 impl Pass {
     /// The deployed images to copy besides the selected tags. `tags` are all tags of the source, sorted.
@@ -31,14 +32,17 @@ impl Pass {
         if options.tags.is_empty() || !options.follow {
             let deployed = self.retry(&|| self.source.deployed(source)).await?;
             match (&deployed, self.mode) {
+                (Some(listed), _) if listed.is_untagged_only && !options.tags.is_empty() => {
+                    self.tally.lock().note(FILTERED);
+                }
                 (Some(_), _) => {}
                 (None, Mode::Verify) => {
                     self.tally.lock().report(ProblemKind::Unchecked, UNKNOWN_ITEM, "", UNKNOWN_REASON);
                 }
                 (None, _) => self.tally.lock().note(UNKNOWN_REASON),
             }
-            let unlisted =
-                deployed.into_iter().flatten().filter(|(_, is_tagged)| !is_tagged || !options.tags.is_empty());
+            let deployed = deployed.unwrap_or_default().manifests;
+            let unlisted = deployed.into_iter().filter(|(_, is_tagged)| !is_tagged || !options.tags.is_empty());
             found.extend(unlisted.map(|(digest, _)| Reference::Digest(digest)));
         }
         let name = target.clone();
@@ -66,8 +70,11 @@ impl Pass {
     ) -> Result<Vec<Digest>, Failure> {
         let name = target.clone();
         let mut deployed = self.services.scan(move |view| view.deployed_manifests(&name)).await?;
-        match self.retry(&|| self.source.deployed(source)).await? {
-            Some(listed) => deployed.extend(listed.into_iter().map(|(digest, _)| digest)),
+        let options = &self.job.settings.options;
+        let takes_all_tags = options.tags.is_empty() && !options.no_tags;
+        let listed = self.retry(&|| self.source.deployed(source)).await?;
+        match listed.filter(|listed| takes_all_tags || !listed.is_untagged_only) {
+            Some(listed) => deployed.extend(listed.manifests.into_iter().map(|(digest, _)| digest)),
             // Any manifest that the source still serves may be deployed there.
             None => {
                 for digest in removed {

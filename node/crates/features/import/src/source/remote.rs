@@ -126,17 +126,18 @@ impl Source for RegistrySource {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    fn deployed<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Deployed> {
+    fn deployed<'a>(&'a self, repository: &'a RepositoryName) -> Reply<'a, Option<Deployed>> {
         Box::pin(async move {
             if !self.client.is_longshore() {
-                return Ok(Some(Vec::new()));
+                return Ok(Some(Deployed::default()));
             }
-            let listed = match self.client.deployed(repository).await {
+            let reply = match self.client.deployed(repository).await {
                 Err(error) if error.is_retryable() => return Err(error.into()),
-                result => result.unwrap_or_default().deployed,
+                result => result.unwrap_or_default(),
             };
             let parse = |it: &DeployedManifest| Some((Digest::parse(&it.digest).ok()?, it.tagged));
-            Ok(listed.and_then(|listed| listed.iter().map(parse).collect()))
+            let manifests = reply.deployed.and_then(|listed| listed.iter().map(parse).collect());
+            Ok(manifests.map(|manifests| Deployed { manifests, is_untagged_only: reply.untagged_only }))
         })
     }
 

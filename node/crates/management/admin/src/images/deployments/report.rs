@@ -87,6 +87,7 @@ fn plan(context: &Context, request: &ReportDeploymentsRequest) -> Result<Plan<Re
         skipped: Some(found.skipped),
         invalid: Some(found.invalid),
         denied: Some(denied),
+        missed_kinds: change.missed_kinds.iter().cloned().collect(),
         added: change.added,
         released: change.released.len() as u64,
         reporter: reporter.clone(),
