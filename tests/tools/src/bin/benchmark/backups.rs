@@ -11,7 +11,7 @@ use tests::binaries::binaries;
 use tests::bucket::MinioServer;
 use tests::bucket::proxy::Proxy;
 use tests::client::Client;
-use tests::cluster::Cluster;
+use tests::cluster::{Cluster, Region};
 use tests::config::quoted;
 use tests::content::Content;
 use tests::environment::isolate;
@@ -93,10 +93,10 @@ impl Store {
 }
 
 /// Waits for a complete backup that is later than the Unix time `after`, and returns its time.
-async fn await_backup(cluster: &Cluster, after: u64) -> Result<u64, String> {
+pub(crate) async fn await_backup(region: &Region, after: u64) -> Result<u64, String> {
     let deadline = Instant::now() + BACKUP_TIMEOUT;
     while Instant::now() < deadline {
-        let time = metric(&cluster.regions[0], LAST_SUCCESS).await?;
+        let time = metric(region, LAST_SUCCESS).await?;
         if time > after {
             return Ok(time);
         }
@@ -150,7 +150,7 @@ async fn first_backup(cluster: &mut Cluster) -> Result<f64, String> {
     let store = Store::start_paused(cluster).await?;
     let started = Instant::now();
     store.server.set_paused(false);
-    await_backup(cluster, 0).await?;
+    await_backup(&cluster.regions[0], 0).await?;
     let seconds = started.elapsed().as_secs_f64();
     cluster.stop(0).await;
     Ok(seconds)
@@ -194,7 +194,7 @@ async fn many_images(options: &Options) -> Result<Vec<Row>, String> {
     let store = Store::start_paused(&mut cluster).await?;
     let started = Instant::now();
     store.server.set_paused(false);
-    let first = await_backup(&cluster, 0).await?;
+    let first = await_backup(&cluster.regions[0], 0).await?;
     let images = number(shape.images as f64);
     let seconds = number(started.elapsed().as_secs_f64());
     let mut rows = vec![Row::new(format!("First backup of {images} images"), format!("{seconds} s"), "")];
@@ -217,7 +217,7 @@ async fn many_images(options: &Options) -> Result<Vec<Row>, String> {
     store.attach(&mut cluster, proxy.address(), interval).await;
     let started = Instant::now();
     store.server.set_paused(false);
-    await_backup(&cluster, first).await?;
+    await_backup(&cluster.regions[0], first).await?;
     let cost = format!("{} s, {} requests", number(started.elapsed().as_secs_f64()), proxy.stats().requests);
     let sent_bytes = metric(&cluster.regions[0], "longshore_backup_sent_bytes_total").await?;
     sleep(CLEANUP_TIME).await;

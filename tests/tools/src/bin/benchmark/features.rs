@@ -5,6 +5,7 @@
 //! session    runs the steps of a feature through one interface
 //! testbed    the cluster, its proxies and its counters
 //! content    the images that a feature starts with
+//! bystander  another client, whose wait is measured
 //! cli, http  run a command; call the API and the console
 //! table      the features and their steps, from table.toml
 //! template   fills in the table's placeholders
@@ -13,6 +14,7 @@
 //! Each feature, distance and size has a new cluster. The interfaces share it, and each works under a prefix of its
 //! own. A listing without a prefix therefore has up to four times the items, at both sizes.
 
+mod bystander;
 mod cli;
 mod content;
 mod http;
@@ -28,14 +30,15 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
-use self::results::{GROWTH, Row, Sample};
-use self::session::Session;
+use self::results::{GROWTH, Outcome, Row, Sample};
+use self::session::{Session, User};
 use self::table::Feature;
 use self::testbed::Testbed;
 use crate::options::{Distance, Interface, Options};
 
-/// Distant clusters mostly wait, so several run at a time. Each has its own processes, whose CPU time stays separate.
-const DISTANT_CLUSTERS_MAX: usize = 4;
+/// Distant clusters mostly wait, so several run at a time, as do those of a quick run. Each has its own processes,
+/// whose CPU time stays separate.
+const CLUSTERS_MAX: usize = 4;
 
 pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     let features = table::select(&options.features)?;
@@ -43,7 +46,7 @@ pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     let mut failures = Vec::new();
     for &distance in &options.distances {
         results::print_heading(distance);
-        let concurrency = if distance == Distance::Far { DISTANT_CLUSTERS_MAX } else { 1 };
+        let concurrency = if distance == Distance::Far || options.quick { CLUSTERS_MAX } else { 1 };
         let runs = features.iter().map(|feature| async move { (feature, compare(options, feature, distance).await) });
         let mut runs = stream::iter(runs).buffered(concurrency);
         while let Some((feature, compared)) = runs.next().await {
@@ -86,12 +89,17 @@ async fn run(
     items: usize,
     time_limit: Duration,
 ) -> Result<Vec<Sample>, String> {
-    let testbed = Testbed::start(distance).await?;
+    let mut testbed = Testbed::start(distance).await?;
     session::set_up(&testbed, feature, interfaces).await?;
-    let starting = interfaces.iter().map(|interface| Session::start(&testbed, feature, *interface, items));
-    let mut sessions = try_join_all(starting).await?;
+    let users = interfaces.iter().map(|interface| User::prepare(&testbed, feature, *interface, items));
+    let users = try_join_all(users).await?;
     testbed.add_delays().await;
     let mut samples = Vec::new();
+    if feature.is_backed_up && !testbed.is_previous_release {
+        let outcome = Outcome::Measured(testbed.take_first_backup().await?);
+        samples.push(Sample { step: "restart, and back up".to_owned(), interface: Interface::Key, outcome });
+    }
+    let mut sessions = Vec::from_iter(users.into_iter().map(|user| Session::new(&testbed, user)));
     for step in &feature.steps {
         for session in &mut sessions {
             samples.extend(session.run(step, time_limit).await);

@@ -1,8 +1,11 @@
-//! Pushes the images that a feature starts with, to the cluster or to the remote registry.
+//! Pushes the images that a feature starts with, to the cluster or to the remote registry, and causes its refusals.
+
+use std::net::SocketAddr;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{Method, StatusCode};
-use tests::client::HttpRequest;
+use serde_json::Value;
+use tests::client::{Client, HttpRequest};
 use tests::cluster::WAIT_TIMEOUT;
 use tests::image::{Image, Manifest};
 use tests::registry::{Registry, RegistryError, retry_until};
@@ -82,13 +85,30 @@ async fn push_index(registry: &Registry, interface: Interface, items: usize) -> 
     Ok(index.digest)
 }
 
+/// Each item is a new robot that tries to push, because the registry keeps only a few refusals of one account.
+pub(super) async fn cause_refusals(
+    client: &Client,
+    address: SocketAddr,
+    interface: Interface,
+    items: usize,
+) -> Result<(), String> {
+    let prefix = prefix(interface);
+    let refuse = async |number: usize| {
+        let created = super::http::call_all(client, &[format!("PUT /robots/{prefix}-{number} {{}}")]).await?;
+        let created: Value = serde_json::from_str(&created).unwrap_or_default();
+        let secret = created["result"]["secret"].as_str().ok_or("a new robot has no secret")?;
+        let robot = Registry::at(format!("https://{prefix}-{number}:{secret}@{address}"));
+        let upload = HttpRequest::new(Method::POST, format!("/v2/{prefix}/app-{number}/blobs/uploads/"));
+        let refused = robot.expect(upload, StatusCode::FORBIDDEN).await;
+        refused.map(drop).map_err(|error| format!("a push without a grant was not refused: {error:?}"))
+    };
+    for_each(0..items, refuse).await
+}
+
 async fn put(registry: &Registry, repository: &str, tag: &str, manifest: &Manifest) -> Result<(), RegistryError> {
     retry_until(Instant::now() + WAIT_TIMEOUT, || registry.put_manifest(repository, tag, manifest)).await.map(drop)
 }
 
-async fn for_each(
-    numbers: std::ops::Range<usize>,
-    push_one: impl AsyncFn(usize) -> Result<(), RegistryError>,
-) -> Result<(), RegistryError> {
+async fn for_each<E>(numbers: std::ops::Range<usize>, push_one: impl AsyncFn(usize) -> Result<(), E>) -> Result<(), E> {
     stream::iter(numbers).map(Ok).try_for_each_concurrent(CONNECTIONS, |number| push_one(number)).await
 }

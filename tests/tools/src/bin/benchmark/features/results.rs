@@ -23,6 +23,8 @@ pub(super) struct Cost {
     pub(super) node_peak_bytes: u64,
     /// Zero without a CLI.
     pub(super) cli_peak_bytes: u64,
+    /// The longest push of another client. `None` at a distance, and for a short operation.
+    pub(super) other_wait: Option<Duration>,
 }
 
 pub(super) enum Outcome {
@@ -108,6 +110,7 @@ pub(super) fn print_heading(distance: Distance) {
         "Connections",
         "Node's peak, MiB",
         "CLI's peak, MiB",
+        "Another client's push, ms",
     ]);
 }
 
@@ -125,6 +128,7 @@ impl Row {
             self.both(|cost| cost.connections.to_string()),
             self.both(|cost| mebibytes(cost.node_peak_bytes)),
             self.both(|cost| mebibytes(cost.cli_peak_bytes)),
+            self.both(|cost| cost.other_wait.map_or("–".to_owned(), |wait| number(wait.as_secs_f64() * 1e3))),
         ];
         println!("| {} |", cells.join(" | "));
     }
@@ -190,6 +194,7 @@ mod tests {
                 connections: 0,
                 node_peak_bytes: 0,
                 cli_peak_bytes: 0,
+                other_wait: None,
             };
             vec![Sample { step: "List".to_owned(), interface: Interface::Api, outcome: Outcome::Measured(cost) }]
         });

@@ -8,6 +8,7 @@ use tests::scanning::{Scanner, finding};
 use tests::wait;
 use tokio::time::{Instant, timeout};
 
+use super::bystander::Pushes;
 use super::cli::{Cli, Output};
 use super::results::{Cost, Outcome, Sample};
 use super::table::{Feature, Spelling, Step};
@@ -20,12 +21,17 @@ use crate::tools::COMMAND_TIMEOUT;
 /// Each scanned image has the advisories `CVE-2099-0` and up.
 const FINDINGS: usize = 20;
 
-pub(super) struct Session<'a> {
-    testbed: &'a Testbed,
+/// The user of one interface.
+pub(super) struct User {
     interface: Interface,
     /// Set for the two interfaces of the CLI.
     cli: Option<Cli>,
     values: Values,
+}
+
+pub(super) struct Session<'a> {
+    testbed: &'a Testbed,
+    user: User,
     steps_started: usize,
     /// A needed step has failed, or a step that timed out may still be running.
     has_stopped: bool,
@@ -80,14 +86,14 @@ async fn poll(testbed: &Testbed, values: &Values, condition: Option<&(String, St
     wait::try_until(WAIT_TIMEOUT, is_met).await
 }
 
-impl<'a> Session<'a> {
+impl User {
     /// Logs in, and pushes the interface's images.
-    pub(super) async fn start(
-        testbed: &'a Testbed,
+    pub(super) async fn prepare(
+        testbed: &Testbed,
         feature: &Feature,
         interface: Interface,
         items: usize,
-    ) -> Result<Session<'a>, String> {
+    ) -> Result<User, String> {
         let cli = match interface {
             Interface::Key => Some(testbed.log_in_with_key().await?),
             Interface::Account => Some(testbed.log_in_with_account().await?),
@@ -104,14 +110,23 @@ impl<'a> Session<'a> {
         for action in &feature.prepare {
             act(testbed, &values, action).await?;
         }
+        if feature.has_refusals {
+            content::cause_refusals(&testbed.local_client(), testbed.cluster.regions[0].http, interface, items).await?;
+        }
         poll(testbed, &values, feature.prepared.as_ref()).await?;
-        Ok(Session { testbed, interface, cli, values, steps_started: 0, has_stopped: false })
+        Ok(User { interface, cli, values })
+    }
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(testbed: &'a Testbed, user: User) -> Session<'a> {
+        Session { testbed, user, steps_started: 0, has_stopped: false }
     }
 
     /// `None` if the interface does not have this step.
     pub(super) async fn run(&mut self, step: &Step, time_limit: Duration) -> Option<Sample> {
         self.steps_started += 1;
-        let spelling = step.spelling(self.interface, self.testbed.is_previous_release);
+        let spelling = step.spelling(self.user.interface, self.testbed.is_previous_release);
         let outcome = match spelling {
             Some(_) if self.has_stopped => Outcome::NotRun,
             Some(spelling) => self.measure(step, spelling, time_limit).await.unwrap_or_else(Outcome::Failed),
@@ -123,15 +138,15 @@ impl<'a> Session<'a> {
             Outcome::Failed(_) => step.is_needed,
             Outcome::TimedOut(_) => true,
         };
-        Some(Sample { step: step.name.clone(), interface: self.interface, outcome })
+        Some(Sample { step: step.name.clone(), interface: self.user.interface, outcome })
     }
 
     /// Writes the step's file, and runs its preparations.
     async fn prepare(&self, step: &Step) -> Result<Values, String> {
-        let name = format!("{}-{}", self.interface, self.steps_started);
-        let file = self.testbed.write(&name, &self.values.fill(&step.file))?;
+        let name = format!("{}-{}", self.user.interface, self.steps_started);
+        let file = self.testbed.write(&name, &self.user.values.fill(&step.file))?;
         let output = file.with_extension("out");
-        let values = self.values.clone().with("$file", file.display()).with("$output", output.display());
+        let values = self.user.values.clone().with("$file", file.display()).with("$output", output.display());
         for action in &step.before {
             act(self.testbed, &values, action).await?;
         }
@@ -157,23 +172,28 @@ impl<'a> Session<'a> {
         let performing = async {
             let output = self.perform(spelling, &command, &values).await?;
             self.await_end(step, &values).await?;
-            Ok::<_, String>(output)
+            Ok::<_, String>((output, started.elapsed()))
         };
-        let Ok(output) = timeout(time_limit, performing).await else { return Ok(Outcome::TimedOut(time_limit)) };
-        let time = started.elapsed();
-        let output = output?;
+        let performing = timeout(time_limit, performing);
+        let (performed, pushes) = match &self.testbed.bystander {
+            Some(bystander) => bystander.push_during(performing).await?,
+            None => (performing.await, Pushes::default()),
+        };
+        let Ok(performed) = performed else { return Ok(Outcome::TimedOut(time_limit)) };
+        let (output, time) = performed?;
         let after = self.testbed.counters_after().await?;
         let expected = values.fill(&step.shows);
-        if self.interface != Interface::Console && !output.text.contains(&expected) {
+        if self.user.interface != Interface::Console && !output.text.contains(&expected) {
             return Err(format!("the output lacks `{expected}`: {:.300}", output.text));
         }
         Ok(Outcome::Measured(Cost {
             time,
             cpu: after.cpu - before.cpu + output.cpu,
-            log_entries: after.log_entries - before.log_entries,
+            log_entries: (after.log_entries - before.log_entries).saturating_sub(pushes.count),
             connections: after.connections - before.connections,
             node_peak_bytes: self.testbed.peak_bytes(),
             cli_peak_bytes: output.peak_bytes,
+            other_wait: pushes.longest,
         }))
     }
 
@@ -182,7 +202,9 @@ impl<'a> Session<'a> {
         let mut output = Output::default();
         let client = self.testbed.client();
         match spelling {
-            Spelling::Command(_) => output = self.cli.as_ref().ok_or("the CLI is not logged in")?.run(command).await?,
+            Spelling::Command(_) => {
+                output = self.user.cli.as_ref().ok_or("the CLI is not logged in")?.run(command).await?
+            }
             Spelling::Request(line) => output.text = http::call_all(&client, &values.fill_lines(line)).await?,
             Spelling::Page(path) => http::open_page(&client, &values.fill(path)).await?,
             Spelling::Form(line) => http::submit_form(&self.testbed.visitor(), &values.fill(line)).await?,
@@ -192,7 +214,7 @@ impl<'a> Session<'a> {
 
     /// Waits for the work that continues in the cluster.
     async fn await_end(&self, step: &Step, values: &Values) -> Result<(), String> {
-        if let Some(command) = step.wait.as_ref().filter(|_| self.cli.is_none()) {
+        if let Some(command) = step.wait.as_ref().filter(|_| self.user.cli.is_none()) {
             self.testbed.local_cli.run(&values.fill(command)).await?;
         }
         poll(self.testbed, values, step.poll.as_ref()).await

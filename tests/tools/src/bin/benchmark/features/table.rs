@@ -30,6 +30,12 @@ pub(super) struct Feature {
     /// The images of [`Shape::Repositories`] have findings.
     #[serde(default)]
     pub(super) is_scanned: bool,
+    /// Each item is a robot whose push was refused.
+    #[serde(default)]
+    pub(super) has_refusals: bool,
+    /// The clients' node takes a backup before the first step.
+    #[serde(default)]
+    pub(super) is_backed_up: bool,
     /// Actions that run for each interface, after the images are pushed.
     #[serde(default)]
     pub(super) prepare: Vec<String>,

@@ -8,25 +8,33 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tempfile::TempDir;
 use tests::client::Client;
 use tests::cluster::{self, Cluster, HttpTransport, Region, WAIT_TIMEOUT};
+use tests::config::quoted;
 use tests::console::Visitor;
 use tests::proxy::Proxy;
 use tests::receiver::Receiver;
 use tests::signing::SigningKey;
 use tests::source_registry::SourceRegistry;
 use tests::{certificate, wait};
+use tokio::time::Instant;
 
+use super::bystander::Bystander;
 use super::cli::Cli;
+use super::results::Cost;
 use super::template::Values;
+use crate::backups::await_backup;
 use crate::options::Distance;
-use crate::tools::cpu_time;
+use crate::tools::{self, cpu_time};
 
 const ROUND_TRIP: Duration = Duration::from_millis(150);
 /// The highest format level of the previous release.
 const PREVIOUS_FORMAT_LEVEL: u64 = 20;
 /// Has the role `operate`, and may pull, push, delete and report everywhere.
 const ROBOT: &str = "bench";
+/// Annotations of 100 bytes each, which make an object of 100 kB.
+const ANNOTATIONS: usize = 1000;
 
 pub(super) struct Testbed {
     pub(super) cluster: Cluster,
@@ -34,7 +42,11 @@ pub(super) struct Testbed {
     /// Uses the leader's admin socket.
     pub(super) local_cli: Cli,
     pub(super) is_previous_release: bool,
+    /// At a distance, its wait would only show the round trips.
+    pub(super) bystander: Option<Bystander>,
     distance: Distance,
+    /// The nodes may import from this directory.
+    files: TempDir,
     secret: String,
     receiver: Receiver,
     peer_proxy: Proxy,
@@ -62,11 +74,15 @@ impl Testbed {
     /// There is no delay before [`Testbed::add_delays`], which keeps the setup short.
     pub(super) async fn start(distance: Distance) -> Result<Testbed, String> {
         let regions = if distance == Distance::Far { 2 } else { 1 };
+        let files = tools::scratch_directory()?;
         let options = cluster::Options {
             transport: HttpTransport::Https,
             meshed: regions > 1,
-            // The harness's scan worker has no TLS.
-            settings: vec![("http.plain", "true".to_owned())],
+            settings: vec![
+                // The harness's scan worker has no TLS.
+                ("http.plain", "true".to_owned()),
+                ("import.directories", format!("[{}]", quoted(files.path().display()))),
+            ],
             ..cluster::Options::default()
         };
         let mut cluster = Cluster::start(regions, options).await;
@@ -81,6 +97,10 @@ impl Testbed {
         local_cli.run(&format!("role set {ROBOT} operate")).await?;
         local_cli.run("access require-login").await?;
         cluster.regions.iter_mut().for_each(|region| region.login = Some(format!("{ROBOT}:{secret}")));
+        let bystander = match distance {
+            Distance::Near => Some(Bystander::start(cluster.at(0)).await?),
+            Distance::Far => None,
+        };
         let remote = SourceRegistry::in_memory().await;
         let peer_proxy = proxy_to(cluster.regions[regions - 1].peer.to_string()).await?;
         let registry_proxy = proxy_to(cluster.regions[regions - 1].http.to_string()).await?;
@@ -91,7 +111,9 @@ impl Testbed {
             remote,
             local_cli,
             is_previous_release,
+            bystander,
             distance,
+            files,
             secret,
             receiver,
             peer_proxy,
@@ -110,9 +132,38 @@ impl Testbed {
         }
     }
 
+    /// Restarts the clients' node with a destination for backups, after which it takes one immediately.
+    pub(super) async fn take_first_backup(&mut self) -> Result<Cost, String> {
+        let index = self.cluster.regions.len() - 1;
+        let destination = self.cluster.directory().join("backups");
+        self.cluster.configure(index, &[("backup.directory", quoted(destination.display()))]);
+        let entries_before = self.leader().status().await?.applied;
+        self.cluster.kill(index);
+        let cpu_before = self.cpu()?;
+        let started = Instant::now();
+        self.cluster.restart(index);
+        self.cluster.await_ready().await;
+        await_backup(&self.cluster.regions[index], 0).await?;
+        let time = started.elapsed();
+        let after = self.counters_after().await?;
+        let cost = Cost {
+            time,
+            cpu: after.cpu - cpu_before,
+            log_entries: after.log_entries.saturating_sub(entries_before),
+            connections: 0,
+            node_peak_bytes: self.cluster.regions[index].process().peak(),
+            cli_peak_bytes: 0,
+            other_wait: None,
+        };
+        if self.distance == Distance::Far {
+            self.cluster.make_leader(0).await;
+        }
+        Ok(cost)
+    }
+
     /// Writes a file that is deleted with the cluster.
     pub(super) fn write(&self, name: &str, text: &str) -> Result<PathBuf, String> {
-        let path = self.cluster.directory().join(name);
+        let path = self.files.path().join(name);
         fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         Ok(path)
     }
@@ -120,11 +171,13 @@ impl Testbed {
     /// The placeholders that all interfaces share.
     pub(super) fn values(&self, items: usize) -> Result<Values, String> {
         let public_key = self.write("signer.pub", &SigningKey::generate().public_pem())?;
+        let annotations = (0..ANNOTATIONS).map(|number| format!(r#""example.com/{number:04}":"{number:078}""#));
         Ok(Values::new(items)
             .with("$remote", format!("http://{}", self.remote_proxy.address()))
             .with("$receiver", &self.receiver.url)
             .with("$port", self.receiver.port)
-            .with("$public_key", public_key.display()))
+            .with("$public_key", public_key.display())
+            .with("$annotations", Vec::from_iter(annotations).join(",")))
     }
 
     pub(super) async fn log_in_with_key(&self) -> Result<Cli, String> {
@@ -197,7 +250,8 @@ impl Testbed {
     }
 
     fn cpu(&self) -> Result<Duration, String> {
-        let times = self.cluster.regions.iter().map(|region| cpu_time(region.process().id()));
+        let running = self.cluster.regions.iter().filter(|region| region.is_running());
+        let times = running.map(|region| cpu_time(region.process().id()));
         times.sum::<std::io::Result<Duration>>().map_err(|error| format!("cannot read a node's CPU time: {error}"))
     }
 
