@@ -1,9 +1,9 @@
-//! Imports, mirrors and `warm` do not wait for one item before they start the next, and repeat no request.
+//! Imports, mirrors and caches do not wait for one item before they start the next, and repeat no request.
 //!
 //! The other registry holds back its responses, so the requests that it has seen are in flight together.
 
 use http::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use tests::content::Content;
 use tests::image::{Image, Manifest};
 use tests::source_registry::{Fault, Gate, Match, SourceRegistry};
@@ -97,6 +97,57 @@ async fn warm_fetches_the_children_of_an_index_together() {
     let warming = fixture.operator.call(200, "POST /upstreams/hub/warm", request);
     let (warmed, ()) = tokio::join!(warming, release_when_in_flight(&source, gates, blobs));
     assert!(warmed["result"]["manifests"] == COUNT + 1 && warmed["result"]["blobs"] == 2 * COUNT, "{warmed}");
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promotion_from_a_cache_fetches_the_children_of_an_index_together() {
+    let fixture = Fixture::start().await;
+    let children = images();
+    let source = source_with_index(&children).await;
+    fixture.operator.create("/upstreams/hub", remote(&source, json!({ "prefix": "hub", "allow": ["*"] }))).await;
+    fixture.operator.create("/gates/prod", json!({ "tags": ["release-*"], "deny": "high" })).await;
+    let gates = hold_children(&source, &children);
+    let blobs = source.hold(Match::blobs().get(), 0);
+
+    let request = json!({ "target_repository": "prod/app", "tag": "v1" });
+    let promoting = fixture.operator.call(200, "POST /repositories/hub%2Fapp/images/multi/retag", request);
+    tokio::join!(promoting, release_when_in_flight(&source, gates, blobs));
+    for child in &children {
+        fixture.operator.0.pull_image("prod/app", &child.manifest.digest, child).await.unwrap();
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_reads_the_remaining_indexes_together_and_keeps_their_children() {
+    let fixture = Fixture::start().await;
+    let target = SourceRegistry::in_memory().await;
+    let images = images();
+    for image in &images {
+        fixture.operator.0.push_image("team/app", &image.manifest.digest, image).await.unwrap();
+    }
+    let settings = json!({ "prefix": "team", "deletes": true });
+    fixture.operator.create("/mirrors/team", remote(&target, settings)).await;
+    fixture.await_idle("/mirrors/team").await;
+    let mut gates = Vec::new();
+    for (number, image) in images.iter().enumerate().skip(1) {
+        let index = Manifest::index(&[&image.manifest]);
+        target.put_manifest("team/app", &format!("theirs{number}"), &index).await;
+        gates.push(target.hold(Match::manifests().get().reference(&index.digest), 0));
+    }
+
+    for image in &images[..2] {
+        let deletion = format!("DELETE /repositories/team%2Fapp/images/{}", image.manifest.digest);
+        fixture.operator.call(200, &deletion, Value::Null).await;
+    }
+    for gate in &gates {
+        gate.reached().await;
+    }
+    drop(gates);
+    fixture.await_resource("/mirrors/team", |mirror| mirror["deleted"] == 1 && mirror["kept"] == 1).await;
+    assert_eq!(target.digest("team/app", &images[0].manifest.digest).await, None);
+    assert!(target.digest("team/app", &images[1].manifest.digest).await.is_some(), "an index needs it");
     fixture.stop().await;
 }
 

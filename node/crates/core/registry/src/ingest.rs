@@ -13,6 +13,7 @@ use futures_util::TryStreamExt as _;
 use runtime::{TaskKind, Tasks};
 use state::outcome::Refusal;
 use state::{Command, view};
+use tokio_util::sync::CancellationToken;
 
 use crate::blob;
 use crate::condition::Condition;
@@ -298,14 +299,29 @@ impl Ingester {
     /// Verifies and stores a manifest. Waits for its blobs to be durable for as long as a push would.
     #[boxed]
     pub async fn put_manifest(&self, origin: Origin, manifest: Manifest) -> Result<Revision, Error> {
+        self.put_manifest_before(origin, manifest, None).await
+    }
+
+    /// Like [`Ingester::put_manifest`]. It may cancel `next` before the commit, once a put that starts then will
+    /// probably follow this one in the log. Only their revisions prove the order.
+    #[boxed]
+    pub async fn put_manifest_before(
+        &self,
+        origin: Origin,
+        manifest: Manifest,
+        next: Option<CancellationToken>,
+    ) -> Result<Revision, Error> {
         let Manifest { repository, digest, body, content_type, tags, condition } = manifest;
+        // Forwarded proposals overtake each other, and a gate can make a put start again.
+        let keeps_order = self.metadata.reads.quorum().is_leader && !self.manifests.gates.covers(&repository);
+        let submitted = next.filter(|_| keeps_order);
         let (parsed, actual, body) = manifest::parse_and_hash(body, content_type, digest.algorithm()).await?;
         if actual != digest {
             return Err(PutError::Digest { expected: digest, actual }.into());
         }
         let precondition = condition.and_then(Condition::into_precondition);
         let command = manifest::build_command(repository, parsed, digest, body, tags, precondition);
-        let attempt = Attempt { origin, command, matches_any: false, wait_policy: WaitPolicy::always() };
+        let attempt = Attempt { origin, command, matches_any: false, wait_policy: WaitPolicy::always(), submitted };
         self.manifests.propose_gated(attempt).await?.map_err(Error::Refused)
     }
 

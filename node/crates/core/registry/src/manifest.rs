@@ -274,7 +274,8 @@ impl Manifests {
         let revision = if origin.is_dry_run {
             self.dry_run_put(origin, command, &repository).await?
         } else {
-            let outcome = self.propose_gated(Attempt { origin, command, matches_any, wait_policy }).await?;
+            let attempt = Attempt { origin, command, matches_any, wait_policy, submitted: None };
+            let outcome = self.propose_gated(attempt).await?;
             outcome.map_err(|refusal| put_error(refusal, &repository, &self.metadata))?
         };
         Ok(PutOutcome { digest: actual, revision, subject, tags: echoed_tags })

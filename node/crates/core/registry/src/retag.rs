@@ -222,7 +222,8 @@ impl Manifests {
         let digest = put.digest;
         let tag = put.tags.first().cloned();
         let wait_policy = WaitPolicy::after(started.elapsed());
-        let attempt = Attempt { origin: origin.clone(), command: put, matches_any: false, wait_policy };
+        let attempt =
+            Attempt { origin: origin.clone(), command: put, matches_any: false, wait_policy, submitted: None };
         match self.propose_gated(attempt).await? {
             Ok(revision) => Ok(revision),
             // A concurrent request has made the same change.

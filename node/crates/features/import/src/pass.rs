@@ -20,6 +20,7 @@ mod refill;
 mod rollback;
 mod series;
 mod throttle;
+mod turn;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -35,7 +36,6 @@ use state::command::Ingest;
 use state::{SAFE_DEFAULTS_LEVEL, View};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use self::document::Document;
 pub(crate) use self::listing::ListedRepository;
@@ -43,6 +43,7 @@ use self::listing::{Entry, Repository};
 pub(crate) use self::prune::count_tags;
 use self::referrers::ReferrerFailures;
 use self::throttle::Throttle;
+use self::turn::{Turn, Turns};
 use crate::bandwidth::{Bandwidth, NodeBandwidth};
 use crate::failure::{Failure, RetryBudget};
 use crate::job::Job;
@@ -220,7 +221,7 @@ impl Pass {
                 continue;
             }
             let (repository, entries) = self.take_entries(listed).await?;
-            let mut previous = None;
+            let mut turns = Turns::new(self.can_rank_tags());
             for entry in entries {
                 let position = entry.position(&repository.source);
                 if checkpoint.as_ref().is_some_and(|checkpoint| position < *checkpoint) {
@@ -229,9 +230,8 @@ impl Pass {
                 }
                 self.await_images(&mut running, self.job.settings.options.concurrency() - 1).await?;
                 running.positions.insert(position, preceding);
-                let done = CancellationToken::new();
-                let turn = entry.modified_ms.filter(|_| is_ordered).and_then(|_| previous.replace(done.clone()));
-                running.tasks.spawn(self.clone().run_image(repository.clone(), entry, turn, done));
+                let turn = (is_ordered && entry.modified_ms.is_some()).then(|| turns.take());
+                running.tasks.spawn(self.clone().run_image(repository.clone(), entry, turn));
             }
         }
         self.await_images(&mut running, 0).await?;
@@ -265,8 +265,7 @@ impl Pass {
         self: Arc<Self>,
         repository: Arc<Repository>,
         entry: Entry,
-        turn: Option<CancellationToken>,
-        done: CancellationToken,
+        turn: Option<Turn>,
     ) -> Result<Position, Failure> {
         let position = entry.position(&repository.source);
         self.tally.lock().withdraw(repository.target.as_str(), &position.reference);
@@ -276,9 +275,8 @@ impl Pass {
         let is_omitted = is_unavailable || matches!(result, Err(Failure::Unchecked(_) | Failure::Transient(_)));
         let has_changed = self.park(repository.target.as_str(), &position.reference, result)?.unwrap_or(false);
         if let Some(turn) = turn {
-            turn.cancelled().await;
+            turn.finish().await;
         }
-        done.cancel();
         let mut tally = self.tally.lock();
         tally.images_visited += 1;
         tally.images_unavailable += u64::from(is_unavailable);

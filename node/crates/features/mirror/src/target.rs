@@ -17,7 +17,7 @@ use state::rows::PushMirror;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use upstream::{Client, Descriptor};
 
-use self::deletion::{DeletionSlots, UsageCache, Verdict};
+use self::deletion::{DeletionSlots, UsageCache};
 use crate::blobs::{BlobSender, found};
 use crate::context::{Context, Error};
 use crate::image::{self, LocalManifest};
@@ -148,11 +148,11 @@ impl Target {
             None if self.deletes => {
                 let mut cursor = None;
                 while let Some(page) = repository.ledger.next_deleted(&mut cursor).await? {
+                    let mut checks = Vec::new();
                     for reference in page {
-                        if repository.check_ownership(&reference).await? == Verdict::Sent {
-                            report(Effect::Delete(reference));
-                        }
+                        checks.push(repository.preview_deletion(reference, report));
                     }
+                    pipeline::try_run_all(checks).await?;
                 }
             }
             _ => {}

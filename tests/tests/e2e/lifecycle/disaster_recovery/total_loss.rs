@@ -215,6 +215,34 @@ async fn retention_keeps_the_newest_tags_after_a_restore() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
+async fn restore_keeps_the_order_of_tags_whose_puts_share_their_commits() {
+    let mut site = Site::start().await;
+    // The order of the pushes is not that of the names.
+    let tags = Vec::from_iter((0..40).map(|number| format!("v{:02}", number * 7 % 40)));
+    for tag in &tags[30..] {
+        site.push("ci/app", tag, 30).await;
+    }
+    site.drill.take_backup().await;
+    for tag in &tags {
+        site.push("ci/app", tag, 30).await;
+    }
+    site.attempt("export / --output /backup/monday --since /backup/full").await.expect("an export");
+    site.restore_metadata().await;
+    let import = "import start restore --restore --from /backup/monday --base /backup/full --wait";
+    site.attempt(import).await.expect("an import");
+    site.cli("import finish restore --yes").await;
+    for count in [25, 13, 4] {
+        site.cli(&format!("policy set ci --retention last={count} --yes")).await;
+        site.cli("gc run").await;
+        let mut newest = tags[tags.len() - count..].to_vec();
+        newest.sort();
+        assert_eq!(site.drill.cluster.at(0).tags("ci/app").await.expect("a list"), newest);
+    }
+    site.drill.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn pruning_import_announces_only_the_deletions_that_immutability_permits() {
     let mut site = Site::start().await;
     site.cli("policy set team --immutable-tags 'x*' --yes").await;

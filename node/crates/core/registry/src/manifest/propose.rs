@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use blobs::handle::TenantId;
 use boxed::boxed;
-use consensus::Origin;
+use consensus::{AppliedProposal, Origin, ProposeError};
 use domain::role::robot_owner;
 use domain::{Digest, RepositoryName, Revision};
 use replication::handle::{DurabilityRequirement, DurabilityStatus, ResponseDeadline};
@@ -12,6 +12,7 @@ use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use state::command::{Command, Precondition, PutManifest};
 use state::outcome::{Outcome, Refusal};
+use tokio_util::sync::CancellationToken;
 
 use super::{Manifests, MissingReplicas, PutError, WaitPolicy, put_error};
 use crate::fault::{self, ReadFault, WriteFault};
@@ -44,6 +45,8 @@ pub(crate) struct Attempt {
     /// Any existing digest satisfies the precondition.
     pub(crate) matches_any: bool,
     pub(crate) wait_policy: WaitPolicy,
+    /// Cancelled when the put has been submitted, before it commits.
+    pub(crate) submitted: Option<CancellationToken>,
 }
 
 impl Manifests {
@@ -54,7 +57,7 @@ impl Manifests {
         attempt: &mut Attempt,
         started: Instant,
     ) -> Result<Result<Revision, Refusal>, PutError> {
-        let Attempt { origin, command, matches_any, wait_policy } = attempt;
+        let Attempt { origin, command, matches_any, wait_policy, submitted } = attempt;
         let repository = command.repository.clone();
         let deadline = clock::now() + self.durability_wait_max;
         let response = self.response_deadline(wait_policy, started);
@@ -68,7 +71,7 @@ impl Manifests {
                 Some(refusal) => refusal,
                 None => {
                     let proposed = Command::PutManifest(Box::new(command.clone()));
-                    match self.metadata.writes.propose(origin.clone(), proposed).await {
+                    match self.submit(origin.clone(), proposed, submitted.as_ref()).await {
                         Ok(applied) => {
                             // A restore cannot wait for regions that have yet to rejoin.
                             let is_replay = |view: state::View| view.is_replay(origin.ingest.as_ref());
@@ -115,6 +118,18 @@ impl Manifests {
                 other => return Ok(Err(other)),
             }
         }
+    }
+
+    /// On the leader, the first poll of a proposal normally puts it in Raft's queue.
+    #[boxed]
+    async fn submit(
+        &self,
+        origin: Origin,
+        command: Command,
+        submitted: Option<&CancellationToken>,
+    ) -> Result<AppliedProposal, ProposeError> {
+        let signal = async { submitted.map(CancellationToken::cancel) };
+        tokio::join!(biased; self.metadata.writes.propose(origin, command), signal).0
     }
 
     /// True if a refusal was only about blobs of the repository that a restore had not reached, and has now copied.

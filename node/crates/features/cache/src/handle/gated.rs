@@ -2,9 +2,11 @@
 //!
 //! Lookups and downloads are shared and outlive their callers, so a request can stop waiting at any point.
 
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use boxed::boxed;
+use domain::manifest::Child;
 use domain::manifest::attachment::unselectable_children;
 use domain::media_type::{DOCKER_LIST, OCI_INDEX};
 use domain::{Digest, Reference, RepositoryName};
@@ -13,7 +15,9 @@ use futures_util::{StreamExt as _, stream};
 use registry::ReadOptions;
 use registry::manifest::StoredManifest;
 use registry::read::blocking;
+use remotes::TransferSlots;
 use runtime::clock::{self, Instant};
+use runtime::pipeline;
 use signatures::signature_tag;
 use state::outcome::GateCause;
 use state::view::{GateExemption, GatePurpose, GateQuery, Verdict};
@@ -27,12 +31,34 @@ use crate::lookup::{parse_parts, signature_digests};
 use crate::source::Source;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const CONCURRENCY: usize = 4;
+/// The platforms or signatures of one request. With their large blobs, they leave a quarter of an upstream's downloads
+/// to other clients.
+const STEPS_MAX: usize = 24;
+const LARGE_BLOBS_MAX: u32 = 4;
+/// Manifests or small blobs that one request fetches concurrently.
+const FETCHES_MAX: usize = 64;
 const MANIFESTS_MAX: usize = 1000;
 /// The indexes above an image whose signatures are fetched.
 const PARENTS_MAX: usize = 8;
 
 type Step<'a> = BoxFuture<'a, Result<(), Error>>;
+
+/// The manifests of an image that have been fetched, and what they refer to.
+#[derive(Default)]
+struct ImageContents {
+    manifests: Vec<Digest>,
+    /// A blob is external only if no manifest needs the source to hold it.
+    blobs: BTreeMap<Digest, Child>,
+}
+
+impl ImageContents {
+    fn add_blobs(&mut self, blobs: impl Iterator<Item = Child>) {
+        for child in blobs {
+            let is_external = child.is_external;
+            self.blobs.entry(child.digest).or_insert(child).is_external &= is_external;
+        }
+    }
+}
 
 fn refusing_causes(verdict: &Verdict) -> Vec<GateCause> {
     let gates = verdict.gates.iter().filter(|gate| !gate.is_observed && verdict.exemption.is_none());
@@ -57,8 +83,8 @@ fn blob_failure(digest: Digest, error: &blob::Error) -> Error {
 }
 
 /// Returns the first error only at the end, so that one broken part does not hold back the others.
-fn run_all(steps: Vec<Step<'_>>) -> Step<'_> {
-    let results = stream::iter(steps).buffer_unordered(CONCURRENCY);
+fn run_all(steps: Vec<Step<'_>>, concurrency: usize) -> Step<'_> {
+    let results = stream::iter(steps).buffer_unordered(concurrency);
     Box::pin(results.fold(Ok(()), |first: Result<(), Error>, next| std::future::ready(first.and(next))))
 }
 
@@ -96,10 +122,11 @@ impl Handle {
         if verdict.gates.is_empty() || !verdict.is_allowed() {
             return Ok(());
         }
-        let mut manifests = vec![digest];
-        let listed = within(source, deadline, self.fetch_children(source, &mut manifests, true)).await;
-        let pulls = Vec::from_iter(manifests[1..].iter().map(|child| self.supply_gates(source, *child, deadline)));
-        run_all(pulls).await.and(listed)
+        let mut image = ImageContents::default();
+        let listed = within(source, deadline, self.fetch_children(source, digest, &mut image, true)).await;
+        let children = image.manifests.into_iter().filter(|child| *child != digest);
+        let pulls = Vec::from_iter(children.map(|child| self.supply_gates(source, child, deadline)));
+        run_all(pulls, STEPS_MAX).await.and(listed)
     }
 
     /// Fetches the whole image and its signatures, for a copy to another repository.
@@ -107,11 +134,9 @@ impl Handle {
     pub async fn prepare_promotion(&self, source: &Source, digest: Digest) -> Result<(), Error> {
         let deadline = self.gate_deadline();
         let content = async {
-            let mut manifests = vec![digest];
-            self.fetch_children(source, &mut manifests, false).await?;
-            let mut downloads = Vec::from_iter(manifests.iter().map(|manifest| self.fetch_blobs(source, *manifest)));
-            downloads.extend(manifests.iter().map(|manifest| self.fetch_foreign_layers(source, *manifest)));
-            run_all(downloads).await
+            let mut image = ImageContents::default();
+            self.fetch_children(source, digest, &mut image, false).await?;
+            self.fetch_missing(source, image).await
         };
         // During an outage, the gates decide on the stored signatures.
         let (_signatures, content) =
@@ -180,11 +205,13 @@ impl Handle {
     }
 
     async fn await_scans(&self, source: &Source, digest: Digest, causes: Vec<GateCause>) -> Result<(), Error> {
+        let mut downloads = Vec::new();
         for cause in causes {
             if let GateCause::ScanPending { image } | GateCause::NotScanned { image, .. } = cause {
-                self.fetch_blobs(source, image).await?;
+                downloads.push(self.fetch_blobs(source, image));
             }
         }
+        run_all(downloads, STEPS_MAX).await?;
         loop {
             let causes = refusing_causes(&self.stored_verdict(source, digest).await?);
             if causes.is_empty() || !causes.iter().all(is_pending) {
@@ -194,71 +221,100 @@ impl Handle {
         }
     }
 
-    /// Adds the manifests under those in the list, at any depth. One that the source lacks is left out.
+    /// Fetches the manifests under `root`, at any depth. One that the source lacks is left out.
     #[boxed]
-    async fn fetch_children(&self, source: &Source, list: &mut Vec<Digest>, only_runnable: bool) -> Result<(), Error> {
-        let mut pending = list.clone();
-        for _ in 0..MANIFESTS_MAX {
-            let Some(digest) = pending.pop() else { break };
-            let manifest = match self.resolve(&source.repository, &Reference::Digest(digest)).await {
-                Err(Error::Unknown { .. }) => continue,
-                result => result?,
-            };
-            if !list.contains(&digest) {
-                list.push(digest);
+    async fn fetch_children(
+        &self,
+        source: &Source,
+        root: Digest,
+        image: &mut ImageContents,
+        only_runnable: bool,
+    ) -> Result<(), Error> {
+        let mut seen = HashSet::from([root]);
+        let mut pending = vec![root];
+        while !pending.is_empty() {
+            let mut fetches = Vec::new();
+            for digest in pending.split_off(pending.len().saturating_sub(FETCHES_MAX)) {
+                fetches.push(self.fetch_manifest(source, digest));
             }
-            let skipped = if only_runnable { unselectable_children(&manifest.body) } else { Default::default() };
-            let children = parse_parts(manifest.body, Some(manifest.media_type)).await?.manifests;
-            pending.extend(children.iter().map(|child| child.digest).filter(|child| !skipped.contains(child)));
-            pending.truncate(MANIFESTS_MAX);
+            for manifest in pipeline::try_run_all(fetches).await?.into_iter().flatten() {
+                image.manifests.push(manifest.digest);
+                let skipped = if only_runnable { unselectable_children(&manifest.body) } else { Default::default() };
+                let parts = parse_parts(manifest.body, Some(manifest.media_type)).await?;
+                image.add_blobs(parts.blobs.into_iter());
+                for Child { digest, .. } in parts.manifests {
+                    if !skipped.contains(&digest) && seen.len() < MANIFESTS_MAX && seen.insert(digest) {
+                        pending.push(digest);
+                    }
+                }
+            }
         }
         Ok(())
     }
 
-    fn missing_blobs(&self, source: &Source, manifest: Digest) -> Result<Vec<Digest>, Error> {
+    #[boxed]
+    async fn fetch_manifest(&self, source: &Source, digest: Digest) -> Result<Option<StoredManifest>, Error> {
+        match self.resolve(&source.repository, &Reference::Digest(digest)).await {
+            Err(Error::Unknown { .. }) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn missing_blobs(&self, source: &Source, manifest: Digest) -> Result<BTreeSet<Digest>, Error> {
         let view = self.reads.local_view()?;
         let row = view.manifest(&source.repository, &manifest)?;
         if row.is_none_or(|row| [OCI_INDEX, DOCKER_LIST].contains(&row.media_type.as_str())) {
-            return Ok(Vec::new());
+            return Ok(BTreeSet::new());
         }
-        Ok(Vec::from_iter(view.unfetched_children(&source.repository, &manifest)?))
+        Ok(view.unfetched_children(&source.repository, &manifest)?)
     }
 
     /// Ends when the local state has all blobs of a manifest, so the caller needs a deadline. Outside a strict
     /// placement, it waits for the background task of the nodes inside.
     #[boxed]
     pub(super) async fn fetch_blobs(&self, source: &Source, manifest: Digest) -> Result<(), Error> {
-        if self.registry.residency().outside(source.repository.as_str())?.is_none() {
-            let missing = self.missing_blobs(source, manifest)?;
-            let downloads = Vec::from_iter(missing.into_iter().map(|digest| self.fetch_blob(source, digest)));
-            run_all(downloads).await?;
-        }
-        while !self.missing_blobs(source, manifest)?.is_empty() {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    /// Fetches those that the source holds. An image is complete without the others.
-    #[boxed]
-    async fn fetch_foreign_layers(&self, source: &Source, manifest: Digest) -> Result<(), Error> {
-        if self.registry.residency().outside(source.repository.as_str())?.is_some() {
+        if self.missing_blobs(source, manifest)?.is_empty() {
             return Ok(());
         }
-        let manifest = self.resolve(&source.repository, &Reference::Digest(manifest)).await?;
-        let blobs = parse_parts(manifest.body, Some(manifest.media_type)).await?.blobs;
-        for layer in blobs.into_iter().filter(|child| child.is_external) {
-            match self.blobs.ensure(source, layer.digest).await {
-                Ok(_) | Err(blob::Error::NotFound) => {}
-                Err(error) => return Err(blob_failure(layer.digest, &error)),
+        let mut image = ImageContents { manifests: vec![manifest], ..ImageContents::default() };
+        let stored = {
+            let view = self.reads.local_view()?;
+            view.manifest(&source.repository, &manifest)?.zip(view.manifest_body(&source.repository, &manifest)?)
+        };
+        let Some((row, body)) = stored else { return Ok(()) };
+        let blobs = parse_parts(body, Some(row.media_type)).await?.blobs;
+        image.add_blobs(blobs.into_iter().filter(|child| !child.is_external));
+        self.fetch_missing(source, image).await
+    }
+
+    /// Foreign layers are fetched if the source holds them. An image is complete without the others.
+    #[boxed]
+    async fn fetch_missing(&self, source: &Source, image: ImageContents) -> Result<(), Error> {
+        if self.registry.residency().outside(source.repository.as_str())?.is_none() {
+            let mut missing = BTreeSet::new();
+            for manifest in &image.manifests {
+                missing.extend(self.missing_blobs(source, *manifest)?);
+            }
+            let slots = TransferSlots::new(FETCHES_MAX as u32, LARGE_BLOBS_MAX);
+            let blobs = image.blobs.into_values().filter(|blob| blob.is_external || missing.contains(&blob.digest));
+            let downloads = Vec::from_iter(blobs.map(|blob| self.fetch_blob(source, &slots, blob)));
+            run_all(downloads, FETCHES_MAX).await?;
+        }
+        for manifest in image.manifests {
+            while !self.missing_blobs(source, manifest)?.is_empty() {
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
     #[boxed]
-    async fn fetch_blob(&self, source: &Source, digest: Digest) -> Result<(), Error> {
-        self.blobs.ensure(source, digest).await.map(drop).map_err(|error| blob_failure(digest, &error))
+    async fn fetch_blob(&self, source: &Source, slots: &TransferSlots, blob: Child) -> Result<(), Error> {
+        let _slot = slots.acquire(blob.size).await;
+        match self.blobs.ensure(source, blob.digest).await {
+            Err(blob::Error::NotFound) if blob.is_external => Ok(()),
+            result => result.map(drop).map_err(|error| blob_failure(blob.digest, &error)),
+        }
     }
 
     /// Fetches and verifies the signatures of an image, and of the indexes that can lend it theirs.
@@ -271,7 +327,7 @@ impl Handle {
             steps.extend(signature_tag(&subject).map(|tag| self.fetch_signature(source, Reference::Tag(tag))));
             steps.push(self.fetch_signing_referrers(source, subject));
         }
-        let fetched = within(source, deadline, run_all(steps)).await;
+        let fetched = within(source, deadline, run_all(steps, STEPS_MAX)).await;
         for subject in subjects {
             self.registry.gates().record_signatures(&source.repository, subject).await?;
         }
@@ -285,7 +341,7 @@ impl Handle {
         if let Found::Referrers(rows) = found {
             let references = signature_digests(&rows).into_iter().map(Reference::Digest);
             let steps = Vec::from_iter(references.map(|reference| self.fetch_signature(source, reference)));
-            run_all(steps).await?;
+            run_all(steps, STEPS_MAX).await?;
         }
         failure.map_or(Ok(()), |failure| Err(failure.into()))
     }

@@ -60,7 +60,7 @@ impl Pass {
                     self.copy_referrer(&repository, *digest).await?;
                 }
                 Item::Deleted(digest) => {
-                    let is_pruned = Box::pin(self.prune_referrer(&repository, *digest)).await?;
+                    let is_pruned = self.prune_referrer(&repository, *digest).await?;
                     items.extend(is_pruned.then_some(Item::Prune));
                 }
                 Item::Prune => Box::pin(self.prune_repository(&repository)).await?,

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use boxed::boxed;
 use domain::{Digest, Reference, RepositoryName};
+use runtime::pipeline;
 
 use super::{Mode, Pass};
 use crate::failure::Failure;
@@ -46,18 +48,20 @@ impl Pass {
             found.extend(unlisted.map(|(digest, _)| Reference::Digest(digest)));
         }
         let name = target.clone();
+        let mut untagged = Vec::new();
         for reference in self.services.scan(move |view| view.deployed_references(&name)).await? {
-            let is_needed = match &reference {
+            match &reference {
                 Reference::Tag(tag) => {
-                    !options.no_tags && tags.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_ok()
+                    let is_listed = tags.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_ok();
+                    found.extend((is_listed && !options.no_tags).then_some(reference));
                 }
-                Reference::Digest(digest) => {
-                    let is_tagged = !self.view()?.tags_of(target, digest, 1)?.is_empty();
-                    !is_tagged && !self.is_missing_at_source(source, *digest).await?
+                Reference::Digest(digest) if self.view()?.tags_of(target, digest, 1)?.is_empty() => {
+                    untagged.push(*digest)
                 }
-            };
-            found.extend(is_needed.then_some(reference));
+                Reference::Digest(_) => {}
+            }
         }
+        found.extend(self.without_missing(source, untagged).await?.into_iter().map(Reference::Digest));
         Ok(found)
     }
 
@@ -76,18 +80,28 @@ impl Pass {
         match listed.filter(|listed| takes_all_tags || !listed.is_untagged_only) {
             Some(listed) => deployed.extend(listed.manifests.into_iter().map(|(digest, _)| digest)),
             // Any manifest that the source still serves may be deployed there.
-            None => {
-                for digest in removed {
-                    if !self.is_missing_at_source(source, *digest).await? {
-                        deployed.insert(*digest);
-                    }
-                }
-            }
+            None => deployed.extend(self.without_missing(source, Vec::from_iter(removed.clone())).await?),
         }
         Ok(deployed.intersection(removed).copied().collect())
     }
 
+    /// Leaves out the manifests that the source says it lacks.
+    async fn without_missing(&self, source: &RepositoryName, digests: Vec<Digest>) -> Result<Vec<Digest>, Failure> {
+        let mut served = Vec::new();
+        for group in digests.chunks(self.concurrent_listings()) {
+            let mut checks = Vec::new();
+            for &digest in group {
+                checks.push(self.is_missing_at_source(source, digest));
+            }
+            let are_missing = pipeline::try_run_all(checks).await?;
+            served
+                .extend(group.iter().zip(are_missing).filter(|(_, is_missing)| !is_missing).map(|(digest, _)| *digest));
+        }
+        Ok(served)
+    }
+
     /// True only if the source says so.
+    #[boxed]
     pub(super) async fn is_missing_at_source(&self, source: &RepositoryName, digest: Digest) -> Result<bool, Failure> {
         let reference = Reference::Digest(digest);
         match self.retry(&|| Box::pin(self.fetch_document(source, &reference))).await {

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::document::Document;
 use super::listing::{Entry, Repository};
+use super::turn::Turn;
 use super::{Mode, Pass, Step, rollback};
 use crate::failure::Failure;
 use crate::source::{SourceKind, SourceManifest};
@@ -96,7 +97,7 @@ pub(super) async fn visit(
     repository: &Repository,
     entry: &Entry,
     first: &OnceLock<Document>,
-    turn: Option<&CancellationToken>,
+    turn: Option<&Turn>,
 ) -> Result<bool, Failure> {
     let is_ignored = pass.is_cache(&repository.source, &repository.target)?
         || pass.is_overtaken(&repository.target)
@@ -127,13 +128,11 @@ pub(super) async fn visit(
     let has_referrers = !image.referrers.lock().pending.is_empty();
     if has_referrers {
         // A client that sees the tag must also find its signatures.
-        image.put(&root.document, std::mem::take(&mut root.needs_put), None).await?;
+        image.put(&root.document, std::mem::take(&mut root.needs_put), None, None).await?;
         image.visit_referrers().await?;
     }
-    if let Some(turn) = turn {
-        turn.cancelled().await;
-    }
-    image.put(&root.document, root.needs_put, root.tag).await?;
+    let next = if let Some(turn) = turn { turn.begin().await } else { None };
+    image.put(&root.document, root.needs_put, root.tag, next).await?;
     Ok(image.has_written.load(Ordering::Relaxed))
 }
 
@@ -418,7 +417,7 @@ impl ImageCopy<'_> {
         Box::pin(async move {
             let mut child = self.load(digest).await?;
             self.visit_parts(&mut child, depth).await?;
-            self.put(&child.document, child.needs_put, None).await?;
+            self.put(&child.document, child.needs_put, None, None).await?;
             Ok(child.needs_put && self.pass.mode == Mode::Copy)
         })
     }
@@ -512,12 +511,19 @@ impl ImageCopy<'_> {
     fn copy_referrer(&self, referrer: Reference, subject: Digest) -> Step<'_, bool> {
         Box::pin(async move {
             let Some(prepared) = self.prepare(&referrer, Some(subject)).await? else { return Ok(false) };
-            self.put(&prepared.document, prepared.needs_put, prepared.tag).await?;
+            self.put(&prepared.document, prepared.needs_put, prepared.tag, None).await?;
             Ok(prepared.needs_put)
         })
     }
 
-    async fn put(&self, document: &Document, is_new: bool, tag: Option<(Tag, Condition)>) -> Result<(), Failure> {
+    /// `next` starts the next image's turn.
+    async fn put(
+        &self,
+        document: &Document,
+        is_new: bool,
+        tag: Option<(Tag, Condition)>,
+        next: Option<CancellationToken>,
+    ) -> Result<(), Failure> {
         let (pass, has_tag) = (self.pass, tag.is_some());
         if let Some((tag, _)) = &tag {
             pass.plan_tag(&self.repository.target, tag, Some(document.digest));
@@ -543,7 +549,7 @@ impl ImageCopy<'_> {
                 }
                 known_ms => known_ms,
             };
-            Box::pin(pass.services.ingester.put_manifest(pass.origin(date_ms), manifest)).await?;
+            pass.services.ingester.put_manifest_before(pass.origin(date_ms), manifest, next).await?;
             self.has_written.store(true, Ordering::Relaxed);
             if is_new_tag {
                 pass.safeguards.record_new_tag(pass.job.progress.passes == 0, pass.services.cluster_time_ms()?);

@@ -3,9 +3,11 @@
 
 use std::collections::HashSet;
 
+use boxed::boxed;
 use domain::{Digest, Reference, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use registry::ingest;
+use runtime::pipeline;
 use state::command::{Command, TrashChange};
 use state::rows::TrashAction;
 use state::{View, view};
@@ -14,6 +16,9 @@ use super::listing::Repository;
 use super::{Mode, Pass, Step};
 use crate::failure::Failure;
 use crate::source::ENTRIES_MAX;
+
+/// The blobs of one image that wait for the job's transfers.
+const BLOBS_MAX: usize = 8;
 
 fn next_repository(view: &View, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, view::Error> {
     Ok([view.next_repository_under(prefix, last)?, view.next_trash_under(prefix, last)?].into_iter().flatten().min())
@@ -37,20 +42,36 @@ impl Pass {
         if is_backup_newer {
             let counts = &mut self.tally.lock().counts;
             (counts.repositories, counts.images, counts.images_done) = (0, 0, 0);
+            counts.repositories_done = 0;
             counts.is_listed = true;
         }
         let mut last = None;
         loop {
-            let Some(name) = next_repository(&self.view()?, prefix, last.as_deref())? else { return Ok(()) };
-            last = Some(name.to_string());
-            if self.job.row.names.selects(name.as_str()) {
-                let repository = Repository { source: name.clone(), target: name, attachments: Default::default() };
-                self.refill_images(&repository, is_backup_newer).await?;
-                self.drop_leftovers(&repository, is_backup_newer).await?;
+            let mut group = Vec::new();
+            while group.len() < self.concurrent_listings()
+                && let Some(name) = next_repository(&self.view()?, prefix, last.as_deref())?
+            {
+                last = Some(name.to_string());
+                if self.job.row.names.selects(name.as_str()) {
+                    group.push(Repository { source: name.clone(), target: name, attachments: Default::default() });
+                }
             }
+            if group.is_empty() {
+                return Ok(());
+            }
+            // A repository's leftovers can share blobs with the images of another.
+            let mut refills = Vec::new();
+            let mut cleanups = Vec::new();
+            for repository in &group {
+                refills.push(self.refill_images(repository, is_backup_newer));
+                cleanups.push(self.drop_leftovers(repository, is_backup_newer));
+            }
+            pipeline::try_run_all(refills).await?;
+            pipeline::try_run_all(cleanups).await?;
         }
     }
 
+    #[boxed]
     async fn refill_images(&self, repository: &Repository, should_count: bool) -> Result<(), Failure> {
         let name = repository.target.clone();
         let digests = self.services.scan(move |view| view.manifests(&name, None, ENTRIES_MAX)).await?;
@@ -64,8 +85,7 @@ impl Pass {
         while steps.next().await.transpose()?.is_some() {
             self.tally.lock().counts.images_done += u64::from(should_count);
         }
-        let counts = &mut self.tally.lock().counts;
-        counts.repositories_done = counts.repositories;
+        self.tally.lock().counts.repositories_done += u64::from(should_count);
         Ok(())
     }
 
@@ -115,15 +135,24 @@ impl Pass {
     /// Returns a blob that stays lost.
     async fn refill_blobs(&self, repository: &Repository, blobs: &[Digest]) -> Result<Option<Digest>, Failure> {
         let mut lost = None;
-        for blob in blobs {
-            if !self.retry(&|| Box::pin(self.refill_blob(repository, *blob))).await? {
-                lost = Some(*blob);
+        for group in blobs.chunks(BLOBS_MAX) {
+            let mut steps = Vec::new();
+            for &blob in group {
+                steps.push(self.refill_with_retries(repository, blob));
             }
+            lost = pipeline::try_run_all(steps).await?.into_iter().fold(lost, Option::or);
         }
         Ok(lost)
     }
 
+    #[boxed]
+    async fn refill_with_retries(&self, repository: &Repository, blob: Digest) -> Result<Option<Digest>, Failure> {
+        let is_stored = self.retry(&|| Box::pin(self.refill_blob(repository, blob))).await?;
+        Ok((!is_stored).then_some(blob))
+    }
+
     /// Forgets deleted content whose bytes are gone. It could not be restored, and would be reported as lost.
+    #[boxed]
     async fn drop_leftovers(&self, repository: &Repository, is_backup_newer: bool) -> Result<(), Failure> {
         if self.mode != Mode::Copy {
             return Ok(());
@@ -135,15 +164,19 @@ impl Pass {
         if !self.job.is_finishing() {
             return Ok(());
         }
+        let mut purges = Vec::new();
         for reference in lost.into_iter().map(Reference::Digest) {
             let purge =
                 TrashChange::Image { action: TrashAction::Purge, repository: name.clone(), reference, since: None };
-            self.forget(Command::Trash(purge)).await?;
+            purges.push(self.forget(Command::Trash(purge)));
         }
+        pipeline::try_run_all(purges).await?;
         let scanned = name.clone();
+        let mut deletions = Vec::new();
         for digest in self.services.scan(move |view| lost_unused_blobs(view, &scanned)).await? {
-            self.forget(Command::DeleteBlobEntry { repository: name.clone(), digest }).await?;
+            deletions.push(self.forget(Command::DeleteBlobEntry { repository: name.clone(), digest }));
         }
+        pipeline::try_run_all(deletions).await?;
         if !is_backup_newer && self.view()?.manifests(name, None, 1)?.is_empty() {
             let removal =
                 TrashChange::Repository { action: TrashAction::Delete, repository: name.clone(), since: None };
@@ -156,12 +189,15 @@ impl Pass {
         let name = repository.target.clone();
         let mut lost = HashSet::new();
         let mut indexes = Vec::new();
-        for digest in self.services.scan(move |view| view.manifests_in_trash(&name, ENTRIES_MAX)).await? {
+        let deleted = self.services.scan(move |view| view.manifests_in_trash(&name, ENTRIES_MAX)).await?;
+        if refills {
+            let steps = stream::iter(deleted.clone()).map(|digest| self.refill_deleted(repository, digest));
+            let mut steps = steps.buffer_unordered(self.job.settings.options.concurrency());
+            while steps.next().await.transpose()?.is_some() {}
+        }
+        for digest in deleted {
             tokio::task::coop::consume_budget().await;
             let (blobs, children) = self.view()?.parts_in_trash(&repository.target, &digest)?;
-            if refills {
-                self.refill_blobs(repository, &blobs).await?;
-            }
             for blob in &blobs {
                 lost.extend(self.view()?.holders(blob)?.is_empty().then_some(digest));
             }
@@ -176,7 +212,16 @@ impl Pass {
         }
     }
 
+    fn refill_deleted<'a>(&'a self, repository: &'a Repository, digest: Digest) -> Step<'a, ()> {
+        Box::pin(async move {
+            tokio::task::coop::consume_budget().await;
+            let (blobs, _) = self.view()?.parts_in_trash(&repository.target, &digest)?;
+            self.refill_blobs(repository, &blobs).await.map(drop)
+        })
+    }
+
     async fn forget(&self, command: Command) -> Result<(), Failure> {
+        let _slot = self.deletion_slots.acquire().await;
         let result = Box::pin(self.services.writes.propose(self.origin(None), command)).await;
         match result.map_err(|error| Failure::from(ingest::Error::from(error))) {
             // A client or garbage collection was faster.

@@ -14,13 +14,14 @@ use serde_json::json;
 use tokio::sync::{OnceCell, Semaphore};
 use upstream::ErrorKind;
 
-use super::{Probe, Repository, is_blocked};
+use super::{Effect, Probe, Repository, is_blocked};
 use crate::blobs::found;
 use crate::context::Error;
 use crate::image::referrers_subject;
 use crate::overwrite::RemoteValue;
 
 const CONCURRENT_TAGS: usize = 64;
+const CONCURRENT_INDEXES: usize = 32;
 /// Few enough that a deletion follows its check without a long wait.
 const CONCURRENT_DELETIONS: usize = 64;
 /// The tags that point to a placeholder at one time.
@@ -49,7 +50,7 @@ impl DeletionSlots {
 
 /// The state at the target of something that was deleted here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+enum Verdict {
     Absent,
     Foreign,
     /// The mirror sent the manifest, but a tag reaches it, or someone else has attached a referrer.
@@ -111,7 +112,24 @@ impl Repository<'_> {
         if is_remembered { Ok(()) } else { self.ledger.forget(reference).await }
     }
 
-    pub(super) async fn check_ownership(&self, reference: &Reference) -> Result<Verdict, Error> {
+    pub(super) fn preview_deletion<'a>(
+        &'a self,
+        reference: Reference,
+        report: &'a (dyn Fn(Effect) + Sync),
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let _slot = self.target.deletion_slots.all.acquire().await;
+            match self.check_ownership(&reference).boxed().await {
+                Ok(Verdict::Sent) => report(Effect::Delete(reference)),
+                // A sync continues with the other deletions too.
+                Ok(_) | Err(Error::Image(_)) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        })
+    }
+
+    async fn check_ownership(&self, reference: &Reference) -> Result<Verdict, Error> {
         let theirs = match self.remote_value(reference, Probe::Head).await? {
             RemoteValue::Absent => return Ok(Verdict::Absent),
             RemoteValue::Known(digest) => digest,
@@ -159,14 +177,16 @@ impl Repository<'_> {
             pending.extend(root?);
         }
         let mut used = HashSet::new();
-        while let Some((digest, has_children)) = pending.pop() {
-            if used.insert(digest)
-                && has_children
-                && let Some(index) = found(self.client.get_manifest(&self.remote, &Reference::Digest(digest)).await)?
+        while !pending.is_empty() {
+            let mut reads = Vec::new();
+            while reads.len() < CONCURRENT_INDEXES
+                && let Some((digest, has_children)) = pending.pop()
             {
-                let children = manifest::index_entries(&index.body);
-                pending.extend(children.iter().map(|child| (child.digest, may_be_index(&child.media_type))));
+                if used.insert(digest) && has_children {
+                    reads.push(self.read_children(digest).boxed());
+                }
             }
+            pending.extend(pipeline::try_run_all(reads).await?.into_iter().flatten());
             if used.len() + pending.len() > USED_MANIFESTS_MAX {
                 let reason =
                     format!("the target's tags reach more than {USED_MANIFESTS_MAX} manifests; delete it there");
@@ -174,6 +194,13 @@ impl Repository<'_> {
             }
         }
         Ok(used)
+    }
+
+    /// The entries of an index at the target, and whether each may have children.
+    async fn read_children(&self, digest: Digest) -> Result<Vec<(Digest, bool)>, Error> {
+        let index = found(self.client.get_manifest(&self.remote, &Reference::Digest(digest)).await)?;
+        let children = index.map(|index| manifest::index_entries(&index.body)).unwrap_or_default();
+        Ok(children.iter().map(|child| (child.digest, may_be_index(&child.media_type))).collect())
     }
 
     /// The manifest of a tag that stays at the target, and whether the tag also needs its child manifests.

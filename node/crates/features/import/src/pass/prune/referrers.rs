@@ -1,6 +1,8 @@
 //! Deletes the signatures and other referrers that a registry has deleted, although their image stays.
 
+use boxed::boxed;
 use domain::{Digest, RepositoryName};
+use runtime::pipeline;
 use state::View;
 
 use super::scope::{Manifests, Scope};
@@ -22,13 +24,18 @@ impl Pass {
         }
         let mut unlisted = self.view()?.referrer_digests(&repository.target, subject, ENTRIES_MAX)?;
         unlisted.retain(|digest| !listed.contains(digest));
-        for digest in unlisted {
-            Box::pin(self.prune_referrer(repository, digest)).await?;
+        for group in unlisted.chunks(self.concurrent_listings()) {
+            let mut steps = Vec::new();
+            for &digest in group {
+                steps.push(self.prune_referrer(repository, digest));
+            }
+            pipeline::try_run_all(steps).await?;
         }
         Ok(())
     }
 
     /// Returns true if the manifest is a referrer that nothing else needs, and a GET confirms its deletion.
+    #[boxed]
     pub(in crate::pass) async fn prune_referrer(
         &self,
         repository: &Repository,
