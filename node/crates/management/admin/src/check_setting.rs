@@ -11,7 +11,7 @@ use state::rows::RemoteKind;
 use crate::error::VERSION_HINT;
 use crate::paging::page_after;
 use crate::registries::remotes;
-use crate::runner::{Mutation as _, WarningCode};
+use crate::runner::{Intent, Mutation as _, WarningCode};
 use crate::types::change_webhook_request::Change as WebhookChange;
 use crate::types::check_setting_request::Setting;
 use crate::types::{
@@ -53,7 +53,10 @@ pub async fn check(context: Context, request: CheckSettingRequest) -> Result<Che
         Setting::RemoveUpstream(request) => context.run(request).await?,
         Setting::Mirror(request) => context.run(request).await?,
         Setting::ChangeMirror(request) => context.run(request).await?,
-        Setting::Policy(request) => context.run(request).await?,
+        // The client previews all policies of its file together.
+        Setting::Policy(request) => {
+            context.clone().with_intent(Intent { skip_preview: true, ..context.intent }).run(request).await?
+        }
         Setting::Group(request) => context.run(request).await?,
         Setting::Grant(request) => context.run(request).await?,
         Setting::Namespace(request) => context.run(request).await?,

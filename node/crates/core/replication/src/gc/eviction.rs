@@ -149,7 +149,7 @@ pub(super) async fn enforce_all(metadata: &Metadata) -> Result<Duration, BoxErro
         if !first.is_empty() {
             tokio::time::sleep(REPORT_DELAY).await;
             // Retention goes first, as in a preview. It may also free enough space.
-            super::retention::run_policy(metadata, &rule.prefix, false).await?;
+            super::retention::run_policies(metadata, [rule.prefix.clone()].into(), false).await?;
             enforce(metadata, &rule).await?;
         }
     }

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use consensus::Origin;
 use domain::RepositoryName;
-use futures_util::future::try_join_all;
-use runtime::clock;
+use runtime::{clock, pipeline};
 use state::command::Command;
 use state::view::{Error, RetentionCandidates, RetentionScan, View};
 use tracing::info;
@@ -22,6 +21,8 @@ const PAGE_SIZE: usize = 500;
 const WINDOW_ROWS: usize = 10_000;
 /// Maximum scans of one window. What remains in it waits for the next run.
 const SCANS_MAX: usize = 100;
+/// Takes the place of [`concurrency`] between distant regions, while an operator waits for the run.
+const REQUESTED_CONCURRENCY: usize = 32;
 /// The pause after a scan is this multiple of its duration, which limits scans to a quarter of one core.
 pub(super) const PAUSE_FACTOR: u32 = 3;
 
@@ -37,32 +38,56 @@ pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), B
     let ages = metadata.reads.local_view().and_then(|view| view.expiry_ages_ms())?;
     let mut prefixes: BTreeSet<String> = ages.into_iter().map(|(prefix, _)| prefix).collect();
     prefixes.extend(policies.into_iter().filter_map(|(prefix, rules)| rules.can_expire().then_some(prefix)));
-    for prefix in prefixes {
-        run_policy(metadata, &prefix, is_requested).await?;
-    }
-    Ok(())
+    run_policies(metadata, prefixes, is_requested).await
 }
 
-pub(super) async fn run_policy(metadata: &Metadata, prefix: &str, is_requested: bool) -> Result<(), BoxError> {
-    let may_continue = || is_requested || metadata.reads.quorum().is_leader;
-    let mut last = None;
-    while may_continue() {
-        let view = metadata.reads.local_view()?;
-        let prefix = prefix.to_owned();
-        let (repositories, next) = blocking(move || list_repositories(&view, &prefix, last)).await?;
-        for group in repositories.chunks(concurrency(metadata)) {
-            if !may_continue() {
-                return Ok(());
+/// The repositories of different prefixes also share their round trips.
+pub(super) async fn run_policies(
+    metadata: &Metadata,
+    prefixes: BTreeSet<String>,
+    is_requested: bool,
+) -> Result<(), BoxError> {
+    let mut due = BTreeSet::new();
+    for prefix in prefixes {
+        let mut last = None;
+        while may_continue(metadata, is_requested) {
+            let view = metadata.reads.local_view()?;
+            let prefix = prefix.clone();
+            let (repositories, next) = blocking(move || list_repositories(&view, &prefix, last)).await?;
+            due.extend(repositories);
+            if due.len() >= PAGE_SIZE {
+                expire_all(metadata, std::mem::take(&mut due), is_requested).await?;
             }
-            let scan_times = try_join_all(group.iter().map(|name| expire(metadata, name, is_requested))).await?;
-            if !is_requested {
-                tokio::time::sleep(scan_times.into_iter().sum::<Duration>() * PAUSE_FACTOR).await;
+            if next.is_none() {
+                break;
             }
+            last = next;
         }
-        if next.is_none() {
+    }
+    expire_all(metadata, due, is_requested).await
+}
+
+fn may_continue(metadata: &Metadata, is_requested: bool) -> bool {
+    is_requested || metadata.reads.quorum().is_leader
+}
+
+async fn expire_all(
+    metadata: &Metadata,
+    repositories: BTreeSet<RepositoryName>,
+    is_requested: bool,
+) -> Result<(), BoxError> {
+    let is_awaited_far_away = is_requested && metadata.peers.is_wide_area();
+    let group_size = if is_awaited_far_away { REQUESTED_CONCURRENCY } else { concurrency(metadata) };
+    let repositories = Vec::from_iter(repositories);
+    for group in repositories.chunks(group_size) {
+        if !may_continue(metadata, is_requested) {
             break;
         }
-        last = next;
+        let scans = Vec::from_iter(group.iter().map(|name| expire(metadata, name, is_requested)));
+        let scan_times = pipeline::try_run_all(scans).await?;
+        if !is_requested {
+            tokio::time::sleep(scan_times.into_iter().sum::<Duration>() * PAUSE_FACTOR).await;
+        }
     }
     Ok(())
 }
@@ -97,7 +122,7 @@ async fn expire(metadata: &Metadata, repository: &RepositoryName, is_requested: 
     let mut scan_time = started.elapsed();
     let mut previous = RetentionCandidates::default();
     let mut scans = 0;
-    while position.has_more() && (is_requested || metadata.reads.quorum().is_leader) {
+    while position.has_more() && may_continue(metadata, is_requested) {
         let started = clock::now();
         let (candidates, next) = scan_window(metadata, position.clone()).await?;
         scan_time += started.elapsed();

@@ -10,8 +10,8 @@ use runtime::clock::{self, Instant};
 #[derive(Default)]
 pub struct Backups {
     pub status: Arc<Mutex<backup::Status>>,
-    /// What a purge has last said about the backups, and when.
-    pub(crate) retention: Mutex<Option<(Instant, Option<String>)>>,
+    /// What a purge has last said about the backups, and when. Concurrent purges wait for one answer.
+    pub(crate) retention: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
 }
 
 impl Backups {

@@ -139,7 +139,7 @@ impl Mutation for PutTeamPolicy {
         team::check(context, namespace, settings)?;
         context.count_change()?;
         let plan = plan.proposing(team::to_command(namespace, settings.clone()));
-        if context.intent.skip_preview && context.consent.is_none() && !context.is_dry_run() {
+        if context.intent.skip_preview && context.consent.is_none() {
             return Ok(plan);
         }
         let preview = preview::team_policies(context, [(namespace.clone(), settings.clone())].into()).await?;

@@ -12,8 +12,8 @@ const RETENTION_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Says until when backups hold what is purged now. `None` if no member takes any.
 pub(super) async fn describe_retention(services: &Services) -> Option<String> {
-    let cached = services.backups.retention.lock().clone();
-    if let Some((_, sentence)) = cached.filter(|(at, _)| at.elapsed() < RETENTION_AGE_MAX) {
+    let mut cached = services.backups.retention.lock().await;
+    if let Some((_, sentence)) = cached.clone().filter(|(at, _)| at.elapsed() < RETENTION_AGE_MAX) {
         return sentence;
     }
     let mut statuses = peers::poll_peers(services).await.unwrap_or_default();
@@ -23,6 +23,6 @@ pub(super) async fn describe_retention(services: &Services) -> Option<String> {
     statuses.push(own);
     let nodes = Vec::from_iter(statuses.into_iter().map(health::wire::node_from_wire));
     let sentence = health::backups::describe_retention(&nodes, have_all_answered, clock::wall_ms());
-    *services.backups.retention.lock() = Some((clock::now(), sentence.clone()));
+    *cached = Some((clock::now(), sentence.clone()));
     sentence
 }
