@@ -2,6 +2,7 @@
 
 pub(crate) mod availability;
 mod broken_links;
+mod bulk_round_trips;
 pub(crate) mod deletion_guard;
 mod distant_links;
 mod dns_name;

@@ -1,11 +1,13 @@
 //! A change that loses data or a protection needs a terminal or `--yes`, and no other change does.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::Value;
 use tests::binaries;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::image::Manifest;
+use tests::proxy::Proxy;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
@@ -132,11 +134,18 @@ pub(super) struct Terminal(Child);
 
 impl Terminal {
     pub(super) fn run(fixture: &Fixture, command: &str) -> Terminal {
+        Terminal::run_at(&fixture.cli.0, command)
+    }
+
+    fn run_at(endpoints: &str, command: &str) -> Terminal {
+        Terminal::start(&format!("{} --endpoint {endpoints} {command}", binaries::binaries().cli.display()))
+    }
+
+    pub(super) fn start(line: &str) -> Terminal {
         let mut script = std::process::Command::new("script");
-        let line = format!("{} --endpoint {} {command}", binaries::binaries().cli.display(), fixture.cli.0);
         tests::environment::isolate(&mut script)
             .envs(binaries::cli().get_envs().filter_map(|(name, value)| Some((name, value?))))
-            .args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+            .args(["--quiet", "--return", "--command", line, "/dev/null"]);
         let mut script = Command::from(script);
         script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         Terminal(script.spawn().expect("`script` from util-linux runs"))
@@ -184,6 +193,42 @@ async fn terminal_is_asked_again_if_the_plan_grows() {
     push(&fixture, "pay/api", "v4", 4).await;
     terminal.answer("pay/api").await;
     assert!(terminal.await_question("to confirm:").await.contains("v4"));
+    terminal.answer("pay/api").await;
+    assert_eq!(terminal.exit_code().await, Some(0));
+    assert!(fixture.operator.0.tags("pay/api").await.is_err());
+}
+
+#[tokio::test]
+#[ignore = "runs by area"]
+async fn each_risk_in_a_batch_needs_consent() {
+    let fixture = Fixture::start(1).await;
+    let command = "grant '*' pull public --network 10.1.0.0/16,10.2.0.0/16";
+    let (code, errors) = fixture.cli.exit_code_and_errors(&command.replace('\'', "")).await;
+    assert!(code == Some(2) && errors.contains("--yes"), "{code:?} {errors}");
+    for (second_answer, code, grants) in [("n", 1, 0), ("y", 0, 2)] {
+        let mut terminal = Terminal::run(&fixture, command);
+        for (network, answer) in [("10.1.0.0/16", "y"), ("10.2.0.0/16", second_answer)] {
+            assert!(terminal.await_question(QUESTION).await.contains(network));
+            terminal.answer(answer).await;
+        }
+        assert_eq!(terminal.exit_code().await, Some(code));
+        assert_eq!(fixture.cli.run("access show --json").await.matches("net:").count(), grants);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
+async fn change_fails_over_if_its_node_goes_silent_during_the_question() {
+    /// Longer than the time for which the CLI uses a connection without testing it.
+    const IDLE: Duration = Duration::from_millis(200);
+    let fixture = Fixture::start(1).await;
+    push(&fixture, "pay/api", "v1", 1).await;
+    let first = Proxy::listen().await.expect("a free port");
+    first.set_target(fixture.cli.0.clone());
+    let mut terminal = Terminal::run_at(&format!("{},{}", first.address(), fixture.cli.0), "repo delete pay/api");
+    terminal.await_question("to confirm:").await;
+    first.partition();
+    tokio::time::sleep(IDLE).await;
     terminal.answer("pay/api").await;
     assert_eq!(terminal.exit_code().await, Some(0));
     assert!(fixture.operator.0.tags("pay/api").await.is_err());

@@ -126,14 +126,3 @@ async fn items_share_round_trips_with_an_account() {
     check_trash(&fixture, &remote).await;
     check_settings(&remote).await;
 }
-
-#[tokio::test]
-#[ignore = "runs by area"]
-async fn risks_in_a_batch_need_consent() {
-    let fixture = Fixture::start(1).await;
-    let command = "grant * pull public --network 10.1.0.0/16,10.2.0.0/16";
-    let (code, errors) = fixture.cli.exit_code_and_errors(command).await;
-    assert!(code == Some(2) && errors.contains("--yes"), "{code:?} {errors}");
-    assert!(!fixture.cli.run("access show --json").await.contains("net:"));
-    assert_eq!(fixture.cli.run(&format!("{command} --yes")).await.matches("permissions granted").count(), 2);
-}
