@@ -50,11 +50,7 @@ fn run() -> Result<(), Failure> {
 fn main() -> ExitCode {
     platform::process::disable_core_dumps();
     cli::complete_if_asked();
-    output::activity::start();
-    setup::print_notes_with(|line| output::write_stderr(format_args!("{line}")));
-    let result = run();
-    let _pause = output::activity::pause();
-    let Err(failure) = result else { return ExitCode::SUCCESS };
+    let Err(failure) = spinner::show_during(run) else { return ExitCode::SUCCESS };
     eprintln!("{failure}");
     ExitCode::from(failure.exit as u8)
 }

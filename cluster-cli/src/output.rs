@@ -1,6 +1,5 @@
 //! Terminal output. Everything printed through this module has its control characters escaped.
 
-pub(crate) mod activity;
 pub(crate) mod json;
 pub(crate) mod private_file;
 pub(crate) mod progress;
@@ -56,7 +55,7 @@ pub(crate) fn write(text: Arguments<'_>) {
 
 /// Writes a line to standard error.
 pub(crate) fn write_stderr(text: Arguments<'_>) {
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     eprintln!("{}", escape_lines(&text.to_string()));
 }
 
@@ -65,7 +64,7 @@ pub(crate) fn warn<'a>(warnings: impl IntoIterator<Item = &'a String>) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     for warning in warnings {
         if PRINTED.lock().is_ok_and(|mut printed| printed.insert(warning.clone())) {
-            let _pause = activity::pause();
+            let _pause = spinner::pause();
             eprintln!("warning: {}", domain::text::escape(warning));
         }
     }
@@ -73,7 +72,7 @@ pub(crate) fn warn<'a>(warnings: impl IntoIterator<Item = &'a String>) {
 
 /// Writes to standard output unescaped, for cursor movement. Exits silently if the pipe is closed, as after `| head`.
 pub(crate) fn write_raw(sequence: &str) {
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     let mut out = io::stdout().lock();
     if out.write_all(sequence.as_bytes()).and_then(|()| out.flush()).is_err() {
         // Exiting is safe: server-side operations such as a join or leave continue without the CLI.

@@ -11,7 +11,7 @@ use crate::arguments::{
     Arguments, BackupCommand, ConfigCommand, ConfigFile, NodeCommand, RestoreOptions, StoreCommand,
 };
 use crate::config::{self, Config, LoadMode, Source};
-use crate::output::{CommandResult, confirm, fail, print};
+use crate::output::{CommandResult, confirm, fail, note, print};
 use crate::server::consensus_config;
 use crate::telemetry::Traces;
 use crate::{backup, installed, log_dump, maintenance_job, recover, seal, store};
@@ -110,12 +110,12 @@ fn open_node(file: &ConfigFile, may_drop_privileges: bool) -> CommandResult<Conf
 pub(crate) fn load_config(source: &Source, mode: LoadMode) -> CommandResult<Config> {
     installed::set_hints(source);
     let loaded = Config::load(source, mode).map_err(|errors| {
-        eprintln!("error: {errors}");
+        note(&format!("error: {errors}"));
         ExitCode::from(config::EXIT_CODE)
     })?;
     if !loaded.warnings.is_empty() {
         let warnings = config::format_diagnostics(&loaded.warnings);
-        eprintln!("warning: the configuration is accepted, but should be updated\n{warnings}");
+        note(&format!("warning: the configuration is accepted, but should be updated\n{warnings}"));
     }
     Ok(loaded.config)
 }

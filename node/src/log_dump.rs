@@ -1,6 +1,6 @@
 //! `longshore-node log`: prints the Raft log of a stopped node as JSON lines.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use consensus::bootstrap::{self, LogPayload, LogRecord};
 use domain::Revision;
@@ -11,6 +11,7 @@ use state::command::CommandSummary;
 
 /// Prints the entries starting at revision `from`.
 pub(crate) fn print(config: &consensus::Config, from: Revision) -> Result<(), String> {
+    let _pause = io::stdout().is_terminal().then(spinner::pause);
     let mut out = BufWriter::new(io::stdout().lock());
     let mut write_result = Ok(());
     let print_entry = |entry: LogRecord| {

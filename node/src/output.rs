@@ -9,8 +9,15 @@ use crate::telemetry;
 
 /// Prints to standard output. A reader that exits early, such as `head`, is not an error.
 pub(crate) fn print(text: &str) {
+    let _pause = spinner::pause();
     let mut out = std::io::stdout().lock();
     let _ignored = out.write_all(escape_lines(text).as_bytes()).and_then(|()| out.flush());
+}
+
+/// Prints a line to standard error.
+pub(crate) fn note(line: &str) {
+    let _pause = spinner::pause();
+    eprintln!("{}", escape_lines(line));
 }
 
 /// A command's result. An error has already been printed.
@@ -21,7 +28,7 @@ pub(crate) fn confirm(is_confirmed: bool, flag: &str, warning: &str) -> CommandR
     if is_confirmed {
         return Ok(());
     }
-    eprintln!("error: {warning}\nnext: run it again with {flag}; nothing was changed");
+    note(&format!("error: {warning}\nnext: run it again with {flag}; nothing was changed"));
     Err(ExitCode::from(2))
 }
 
@@ -29,9 +36,9 @@ pub(crate) fn confirm(is_confirmed: bool, flag: &str, warning: &str) -> CommandR
 pub(crate) fn fail(message: impl ToString, hint: &str) -> ExitCode {
     // Flush the logs first, because they explain the error.
     telemetry::flush_logs();
-    eprintln!("error: {}", escape_lines(&message.to_string()));
+    note(&format!("error: {}", message.to_string()));
     if !hint.is_empty() {
-        eprintln!("next: {}", escape_lines(hint));
+        note(&format!("next: {hint}"));
     }
     ExitCode::FAILURE
 }

@@ -14,7 +14,7 @@ use blobs::BucketConfig;
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};
 use domain::Role;
-use domain::text::{escape_lines, shell_word};
+use domain::text::shell_word;
 use state::rows::RemoteKind;
 use state::{Batch, View};
 
@@ -22,7 +22,7 @@ use self::choose::{Origin, choose};
 pub(crate) use self::keys::Key;
 use crate::arguments::RestoreOptions;
 use crate::config::Config;
-use crate::output::{CommandResult, fail};
+use crate::output::{CommandResult, fail, note};
 use crate::rejoin::member_options;
 use crate::server::{consensus_config, format_store, socket_path};
 use crate::service_checks::former_nodes;
@@ -115,7 +115,7 @@ pub(crate) fn restore(mut config: Config, options: &RestoreOptions, mut key: Key
         return Err(fail(message, "delete that directory before a real restore, or add --drill"));
     }
     let config = &config;
-    let warn = |line: String| eprintln!("{}", escape_lines(&line));
+    let warn = |line: String| note(&line);
     let chosen = origin.as_ref().map(|origin| choose(&config.storage.data, origin, options.at, &key, warn));
     let chosen = chosen.transpose()?;
     // A drill writes nothing to the destination.

@@ -52,7 +52,7 @@ pub fn main(arguments: Arguments) -> ExitCode {
     }
     match arguments.command {
         None => run(&arguments.run).unwrap_or_else(|code| code),
-        Some(command) => commands::run(command).err().unwrap_or(ExitCode::SUCCESS),
+        Some(command) => spinner::show_during(|| commands::run(command)).err().unwrap_or(ExitCode::SUCCESS),
     }
 }
 

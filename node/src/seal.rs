@@ -40,6 +40,7 @@ pub(crate) fn read_file(path: &Path) -> Result<String, String> {
 
 /// Returns the command's standard output. It gets no input, and its standard error goes to the node's log stream.
 fn run(command: &str) -> Result<String, String> {
+    let _pause = spinner::pause();
     let mut child = Command::new("/bin/sh")
         .args(["-c", command])
         .stdin(Stdio::null())

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use runtime::clock;
 
 use crate::config::Config;
-use crate::output::{CommandResult, confirm, fail, print};
+use crate::output::{CommandResult, confirm, fail, note, print};
 use crate::server::{consensus_config, format_store};
 
 /// Probes the bucket, and prints one line per capability.
@@ -31,8 +31,8 @@ pub(crate) fn check(config: &Config) -> CommandResult {
             Err(reason) if capability.is_conclusive => ("no", reason),
             Err(reason) => ("?", reason),
         };
-        let note = if capability.outcome.is_err() && !capability.is_required() { "(optional) " } else { "" };
-        print(&format!("{:21} {mark:4} {note}{message}\n", capability.name));
+        let label = if capability.outcome.is_err() && !capability.is_required() { "(optional) " } else { "" };
+        print(&format!("{:21} {mark:4} {label}{message}\n", capability.name));
     }
     changes.iter().for_each(|change| print(&format!("changed since the node's last probe: {change}\n")));
     if is_usable {
@@ -73,7 +73,7 @@ pub(crate) fn relocate(from: &Config, to: &Config, finish: bool, leave_unreadabl
         let mut last_report = last_report.lock();
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             *last_report = clock::now();
-            eprintln!("{}", format_progress(moved, started.elapsed()));
+            note(&format_progress(moved, started.elapsed()));
         }
     };
     let moved = blobs::move_store(&location(from), &location(to), member, mode, &report_progress);

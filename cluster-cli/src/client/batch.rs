@@ -15,7 +15,6 @@ use tonic::{Code, Status};
 
 use super::{Attempt, CallOptions, Client, Endpoints, attempt, consent, dry_run, failure_from_status, with_hint};
 use crate::failure::{Exit, Failure};
-use crate::output::activity;
 
 /// The registry's port accepts 256 KiB. This leaves 64 bytes for each method's name and framing.
 const BATCH_BYTES_MAX: usize = 240 * 1024;
@@ -64,7 +63,7 @@ impl Endpoints {
         let mut results = BTreeMap::new();
         let report = |position: usize, result: Result<T, Failure>| {
             results.insert(position, result);
-            activity::count(results.len(), requests.len());
+            spinner::count(results.len(), requests.len());
         };
         self.call_each(options, on_refusal, requests, rpc, report).await;
         results.into_values().collect()

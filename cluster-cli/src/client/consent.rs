@@ -14,7 +14,7 @@ use policy::{RiskKind, risk};
 use proto::admin::{Change, Risk};
 
 use crate::failure::Failure;
-use crate::output::{activity, errln, warn};
+use crate::output::{errln, warn};
 
 const ID: &str = "yes";
 /// The commands that get the flag although they have no `--dry-run`, after their parent.
@@ -100,7 +100,7 @@ fn obtain_after(risks: &[Risk], show_plan: impl FnOnce()) -> Result<bool, Failur
         Some(name) => errln!("This change {effect}. Type `{}` to confirm:", escape(name)),
         None => errln!("This change {effect}. Continue? [y/N]"),
     }
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     let mut answer = String::new();
     if stdin().read_line(&mut answer).is_err() || !is_consent(answer.trim(), name) {
         return Err(Failure::failed("aborted; nothing was changed", ""));

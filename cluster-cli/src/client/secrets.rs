@@ -11,7 +11,6 @@ use tokio::process::Command;
 
 use crate::failure::describe_io_error;
 use crate::keys::{SecretSource, env_path};
-use crate::output::activity;
 
 pub(crate) const OWN_HELPER: &str = "longshore";
 /// A credential helper may renew a login, or ask for the passphrase of a keychain.
@@ -53,7 +52,7 @@ pub(crate) fn helper(name: &str) -> Command {
 
 /// Returns the standard output. An error never quotes it, because it may be a secret.
 pub(crate) async fn run(command: &mut Command, input: &str) -> Result<String, String> {
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     let running = async {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         if let Some(mut stdin) = child.stdin.take() {

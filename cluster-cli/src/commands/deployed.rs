@@ -23,7 +23,7 @@ use crate::client::CallOptions;
 use crate::commands::listing::{self, ListOptions};
 use crate::failure::describe_io_error;
 use crate::output::table::Style;
-use crate::output::{Cell, activity, table, units, warn};
+use crate::output::{Cell, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
 /// The objects of about 150,000 pods.
@@ -177,7 +177,7 @@ fn require_kinds(response: &ReportDeploymentsResponse) -> Result<(), Failure> {
 fn read_file(path: &Path) -> Result<Images, Failure> {
     let (name, text) = match path.to_str() {
         Some("-") => {
-            let _pause = activity::pause_for_input();
+            let _pause = spinner::pause_for_input();
             ("standard input".to_owned(), encoding::read_text(std::io::stdin(), FILE_KIB_MAX))
         }
         _ => (path.display().to_string(), File::open(path).and_then(|file| encoding::read_text(file, FILE_KIB_MAX))),

@@ -34,7 +34,7 @@ use crate::cluster::{Cluster, RegionState};
 use crate::commands::cert::self_signed::{CERTIFICATE_FILE, write_self_signed};
 use crate::commands::scan::worker::Worker;
 use crate::failure::describe_io_error;
-use crate::output::{activity, errln, outln, units};
+use crate::output::{errln, outln, units};
 use crate::{ConfigDirectory, Endpoints, Failure};
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,7 +60,7 @@ struct Session {
 }
 
 pub(crate) async fn run(options: Dev) -> Result<(), Failure> {
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     // Commands meant for the dev cluster must not go to the cluster of an earlier login.
     ConfigDirectory::find()?.select_cluster(None)?;
     plan::check_port_ranges(&options)?;

@@ -13,7 +13,7 @@ use proto::admin::{Groups, SetPrincipalRequest, SetUserDisabledRequest};
 use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::options::warn_about_secret;
-use crate::output::{activity, errln, outln, shell_word, units};
+use crate::output::{errln, outln, shell_word, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
@@ -112,7 +112,7 @@ fn read_first_line(mut input: impl BufRead) -> io::Result<String> {
 /// Reads a password from the first line of stdin, or prompts for it twice on the terminal.
 fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
     let read_error = |error: io::Error| Failure::failed(format!("cannot read the password: {error}"), "");
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     let password = if from_stdin {
         read_first_line(io::stdin().lock()).map_err(read_error)?
     } else {

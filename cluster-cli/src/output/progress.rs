@@ -1,15 +1,17 @@
 //! Text that is redrawn in place on a terminal. Nothing is drawn into a pipe or a file.
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use std::sync::OnceLock;
 
-use super::activity::{self, Pause};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use spinner::Pause;
+
 use super::{sanitize, should_use_colour};
 
 pub(crate) struct Progress {
     bar: ProgressBar,
     keep_on_drop: bool,
-    /// This text takes the place of the line that every slow command shows.
-    _pause: Option<Pause>,
+    /// The first text takes the place of the spinner.
+    pause: OnceLock<Pause>,
 }
 
 impl Progress {
@@ -24,8 +26,7 @@ impl Progress {
     }
 
     fn new(target: ProgressDrawTarget, keep_on_drop: bool) -> Self {
-        let pause = (!target.is_hidden()).then(activity::pause);
-        Progress { bar: ProgressBar::with_draw_target(None, target), keep_on_drop, _pause: pause }
+        Progress { bar: ProgressBar::with_draw_target(None, target), keep_on_drop, pause: OnceLock::new() }
     }
 
     pub(crate) fn is_visible(&self) -> bool {
@@ -46,6 +47,9 @@ impl Progress {
     }
 
     fn draw(&self, template: &str, text: &str) {
+        if self.is_visible() {
+            self.pause.get_or_init(spinner::pause);
+        }
         self.bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
         self.bar.set_message(sanitize(text.trim_end(), should_use_colour()));
     }

@@ -11,7 +11,7 @@ use domain::ClusterId;
 use domain::text::escape;
 
 use crate::config::{Config, describe_io_error};
-use crate::output::{CommandResult, fail, print};
+use crate::output::{CommandResult, fail, note, print};
 
 const CONFIG_HINT: &str = "check the [backup] section of the configuration";
 
@@ -59,7 +59,7 @@ impl Listing {
 pub(crate) fn list(config: &Config) -> CommandResult {
     let Listing { backups, .. } = Listing::read(config)?;
     if backups.is_empty() {
-        eprintln!("the destination holds no backups");
+        note("the destination holds no backups");
     }
     for backup in &backups {
         print(&format!("{}\n", escape(&backup.file)));
@@ -100,7 +100,7 @@ fn copy_first_intact<'a>(
         if position + 1 == candidates.len() {
             return Err(fail(message, "choose another backup or destination; no file was written"));
         }
-        eprintln!("warning: {message}; trying the one before it");
+        note(&format!("warning: {message}; trying the one before it"));
     }
     Err(ExitCode::FAILURE)
 }

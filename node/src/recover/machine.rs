@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use backup::Location;
 use blobs::BucketConfig;
 use consensus::bootstrap::BackupState;
-use domain::text::escape_lines;
 use itertools::Itertools as _;
 use rustix::fs::{Access, access};
 use setup::config::{BACKUP_KEY_FILE, HTTPS_PORT, NodeConfig, PACKAGED, Service};
@@ -20,7 +19,7 @@ use super::{running_nodes, step};
 use crate::arguments::RestoreOptions;
 use crate::config::{Config, Source, describe_io_error};
 use crate::installed;
-use crate::output::{CommandResult, fail};
+use crate::output::{CommandResult, fail, note};
 
 /// The bucket drivers read the variables with these prefixes.
 const BUCKET_VARIABLES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
@@ -187,8 +186,8 @@ fn install(machine: &Machine, planned: &NodeConfig, checks: &SetupArgs, key: &Ke
     }
     machine.write(&text, &config, None).map_err(report)?;
     let Some(url) = config.text("http.public_url") else { return Ok(()) };
-    eprintln!("{}", escape_lines(&format!("the node will serve {url}; {}", config.describe_ports())));
-    eprintln!("if its address is new, update your DNS records; `sudo cluster-cli dns delegation` prints them");
+    note(&format!("the node will serve {url}; {}", config.describe_ports()));
+    note("if its address is new, update your DNS records; `sudo cluster-cli dns delegation` prints them");
     Ok(())
 }
 
@@ -204,7 +203,7 @@ fn share_variables(machine: &Machine, bucket: &BucketConfig) -> Result<(), setup
         .join("");
     if !lines.is_empty() && !file.exists() {
         machine.write_file(&file, lines.as_bytes(), 0o600)?;
-        eprintln!("copied the bucket's environment variables to {}, for the service", file.display());
+        note(&format!("copied the bucket's environment variables to {}, for the service", file.display()));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use itertools::Itertools as _;
 use proto::admin::HelloResponse;
 
 use crate::config::Config;
-use crate::output::{CommandResult, fail};
+use crate::output::{CommandResult, fail, note};
 use crate::peer_probe::find_members;
 use crate::server::consensus_config;
 
@@ -36,7 +36,7 @@ pub(super) fn check_restore(
 pub(super) fn check_recovery(config: &Config) -> CommandResult {
     let Some((local, members)) = probe_peers(config)? else { return Ok(()) };
     let sign = describe_members(&members).or_else(|| {
-        describe_bucket_user(config, local.cluster).inspect_err(|reason| eprintln!("warning: {reason}")).ok()?
+        describe_bucket_user(config, local.cluster).inspect_err(|reason| note(&format!("warning: {reason}"))).ok()?
     });
     sign.map_or(Ok(()), |sign| Err(fail(format!("the cluster is still running: {sign}"), RECOVER_HINT)))
 }

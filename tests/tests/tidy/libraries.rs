@@ -72,7 +72,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("httpdate", &["tls"]),
     ("hyper", &["node-http", "node", "tests"]),
     ("hyper-util", &["tls", "node-http", "node", "tests"]),
-    ("indicatif", &["cluster-cli"]),
+    ("indicatif", &["cluster-cli", "spinner"]),
     ("instant-acme", &["node"]),
     ("ipnet", &["node-http", "node", "domain"]),
     ("jiff", &["domain"]),

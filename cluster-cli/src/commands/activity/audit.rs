@@ -16,7 +16,7 @@ use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
 use crate::client::consent;
 use crate::commands::listing::require_current;
-use crate::output::{self, Cell, activity, errln, out, print_json, table, units};
+use crate::output::{self, Cell, errln, out, print_json, table, units};
 use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, READ, WRITE};
 
@@ -160,7 +160,7 @@ async fn print_records_after(
     json: bool,
     mut with_heading: bool,
 ) -> Result<(), Failure> {
-    let _pause = follow.then(activity::pause);
+    let _pause = follow.then(spinner::pause);
     let wait_ms = if follow { LONG_POLL_TIMEOUT.as_millis() as u64 } else { 0 };
     loop {
         let page = match audit_page(endpoints, &AuditRequest { after: Some(after), wait_ms, ..filter.clone() }).await {

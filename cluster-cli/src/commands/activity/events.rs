@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::client::{CallOptions, consent};
 use crate::commands::listing;
-use crate::output::{Json, activity, errln, outln, print_json, units};
+use crate::output::{Json, errln, outln, print_json, units};
 use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
@@ -106,7 +106,7 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
 }
 
 async fn print_events(options: &Events) -> Result<(), Failure> {
-    let _pause = options.follow.then(activity::pause);
+    let _pause = options.follow.then(spinner::pause);
     let (mut after, mut needs_heading, mut was_stale) = (options.after.clone(), !options.common.output.json, false);
     loop {
         let page = match fetch_events(options, after.clone()).await {

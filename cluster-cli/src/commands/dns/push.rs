@@ -17,7 +17,7 @@ use dns_wire::tsig::{ClientTransaction, Key};
 use super::export;
 use super::rpc::{current_dns_status, healthy_regions};
 use crate::options::read_text;
-use crate::output::{activity, errln, outln};
+use crate::output::{errln, outln};
 use crate::value_parsers::name_server;
 use crate::{Endpoints, Failure};
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(DnsPush { server, zone, key_file, follow, endpoints }: D
     if !follow {
         return Ok(());
     }
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     let mut last_error = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -12,7 +12,7 @@ use crate::client::registry::{Registry, host_of, plain_url, registry_url, saved_
 use crate::client::secrets::{self, OWN_HELPER};
 use crate::keys::{AccountLogin, SecretSource};
 use crate::options::{read_ca, read_text, warn_about_secret};
-use crate::output::{activity, errln, outln};
+use crate::output::{errln, outln};
 use crate::{ConfigDirectory, Failure, Output};
 
 const USERNAME_HINT: &str = "pass --username NAME and --password-stdin, or first run `docker login`; \
@@ -113,7 +113,7 @@ impl AccountOptions {
         }
         let mut username = String::new();
         if stdin().is_terminal() {
-            let _pause = activity::pause();
+            let _pause = spinner::pause();
             eprint!("Username: ");
             stdin().read_line(&mut username).map_err(|error| Failure::usage(error.to_string(), USERNAME_HINT))?;
         }
@@ -121,7 +121,7 @@ impl AccountOptions {
     }
 
     fn with_secret(&self, username: String) -> Result<SecretSource, Failure> {
-        let _pause = activity::pause();
+        let _pause = spinner::pause();
         let text = match (self.password_command.clone(), &self.password_file) {
             (Some(command), _) => return Ok(SecretSource::Command { username, command }),
             (None, Some(file)) => Ok(read_text(file)?),
@@ -145,7 +145,7 @@ impl AccountOptions {
         if let Some(file) = &self.ca_file {
             helper.arg("--ca-file").arg(file);
         }
-        let _pause = activity::pause();
+        let _pause = spinner::pause();
         match helper.stdout(stderr()).status().await {
             Ok(status) if status.success() => Ok(SecretSource::SingleSignOn),
             Ok(_) => Err(Failure::failed("single sign-on failed", format!("try again, or {USERNAME_HINT}"))),

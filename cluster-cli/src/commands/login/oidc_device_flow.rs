@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::Failure;
 use crate::options::warn_about_secret;
-use crate::output::activity;
 
 const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: oidc::RESPONSE_BYTES_MAX, timeout: Duration::from_secs(10) };
 /// Some providers, such as Google, require a client secret even for installed applications.
@@ -119,7 +118,7 @@ pub(crate) async fn fetch_id_token(oidc_login: &OidcLoginToken) -> Result<String
     }
     let authorization: DeviceAuthorization = parse_response(issuer, &authorization.body)?;
     let (uri, code) = (sanitize(&authorization.verification_uri), sanitize(&authorization.user_code));
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     eprintln!("open {uri} and enter the code {code}");
     if let Some(complete_uri) = &authorization.verification_uri_complete {
         eprintln!("or open {}", sanitize(complete_uri));

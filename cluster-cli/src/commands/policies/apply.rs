@@ -37,7 +37,7 @@ use crate::commands::listing::require_current;
 use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
 use crate::failure::describe_io_error;
-use crate::output::{activity, errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
+use crate::output::{errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
 use crate::{CommonArgs, Exit, Failure};
 
 // The types that every kind of entry uses.
@@ -178,7 +178,7 @@ fn source_name(path: &Path) -> String {
 
 fn read_file(path: &Path) -> Result<SettingsFile, Failure> {
     let text = if path == "-" {
-        let _pause = activity::pause_for_input();
+        let _pause = spinner::pause_for_input();
         encoding::read_text(std::io::stdin(), FILE_KIB_MAX)
     } else {
         File::open(path).and_then(|file| encoding::read_text(file, FILE_KIB_MAX))

@@ -10,7 +10,6 @@ use proto::admin::RemoteConnection;
 
 use crate::Failure;
 use crate::options::{read_ca, read_text, warn_about_secret};
-use crate::output::activity;
 
 const PASSWORD_BYTES_MAX: usize = 16 * 1024;
 const STDIN_KIB_MAX: u64 = 64;
@@ -69,7 +68,7 @@ impl Connection {
     }
 
     fn read_password(&self, username: &str) -> Result<String, Failure> {
-        let _pause = activity::pause();
+        let _pause = spinner::pause();
         let text = match &self.password_file {
             Some(file) => Ok(read_text(file)?),
             None if self.password_stdin => encoding::read_text(io::stdin(), STDIN_KIB_MAX),

@@ -45,7 +45,7 @@ use self::registry::Registry;
 use self::scratch::Scratch;
 use self::trivy::Trivy;
 use crate::Failure;
-use crate::output::{activity, errln};
+use crate::output::errln;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a database could not be downloaded.
@@ -56,7 +56,7 @@ const DENIALS_MAX: u32 = 5;
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(options: ScanWorker) -> Result<(), Failure> {
-    let _pause = activity::pause();
+    let _pause = spinner::pause();
     let listen =
         |kind| signal(kind).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}"), ""));
     let mut interrupt = listen(SignalKind::interrupt())?;

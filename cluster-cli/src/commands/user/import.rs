@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::client::batch::OnRefusal;
 use crate::commands::access::rpc::fetch_access;
-use crate::output::{activity, errln, print_json, shell_word};
+use crate::output::{errln, print_json, shell_word};
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
 const LISTED_FAILURES_MAX: usize = 50;
@@ -155,7 +155,7 @@ impl Report {
         let mut results = BTreeMap::new();
         let record = |position: usize, result: Result<SetPrincipalResponse, Failure>| {
             results.insert(position, result);
-            activity::count(results.len(), requests.len());
+            spinner::count(results.len(), requests.len());
         };
         endpoints.call_each(WRITE, OnRefusal::Continue, &requests, Client::set_principal, record).await;
         for (position, result) in results {

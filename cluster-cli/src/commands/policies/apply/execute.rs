@@ -6,7 +6,6 @@ use super::plan::Status;
 use super::resource::ResourceId;
 use super::steps::{Phase, Step, waves};
 use super::{PROBLEMS_LISTED_MAX, Report, rpc};
-use crate::output::activity;
 use crate::{Endpoints, Failure};
 
 /// Starts no wave after a failure, because later steps rely on earlier ones.
@@ -62,7 +61,7 @@ impl<'a> Outcomes<'a> {
 
     fn record(&mut self, step: &Step, result: Result<rpc::Applied, Failure>) {
         self.done += 1;
-        activity::count(self.done, self.total);
+        spinner::count(self.done, self.total);
         let change = &mut self.report.plan.changes[self.positions[&step.id]];
         let applied = match result {
             Ok(applied) => applied,

@@ -18,4 +18,4 @@ mod report;
 
 pub use args::{CONFIG_PATH, SetupArgs, setting};
 pub use machine::Machine;
-pub use report::{Error, ErrorKind, print_notes_with};
+pub use report::{Error, ErrorKind};

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::OnceLock;
 
 use domain::text::{describe_io_error, escape_lines};
 
@@ -47,16 +46,7 @@ impl Error {
     }
 }
 
-static PRINT_NOTE: OnceLock<fn(&str)> = OnceLock::new();
-
-/// For a program that also draws on standard error. `print` must escape control characters.
-pub fn print_notes_with(print: fn(&str)) {
-    PRINT_NOTE.get_or_init(|| print);
-}
-
 pub(crate) fn note(line: &str) {
-    match PRINT_NOTE.get() {
-        Some(print) => print(line),
-        None => eprintln!("{}", escape_lines(line)),
-    }
+    let _pause = spinner::pause();
+    eprintln!("{}", escape_lines(line));
 }

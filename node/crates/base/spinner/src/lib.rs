@@ -1,4 +1,4 @@
-//! Shows on a terminal that a command is working, once it has printed nothing for two seconds.
+//! Layer 0: shows on a terminal that a command is working, once it has printed nothing for two seconds.
 //!
 //! A command needs no code for this. But whatever else uses the terminal, such as a prompt or another program, must
 //! hold a [`Pause`] meanwhile.
@@ -12,9 +12,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 const TICKS_PER_SECOND: u32 = 5;
 const SILENT_TICKS_MIN: u32 = 2 * TICKS_PER_SECOND;
 
-static ACTIVITY: Mutex<Activity> = Mutex::new(Activity::new());
+static SPINNER: Mutex<Spinner> = Mutex::new(Spinner::new());
 
-struct Activity {
+struct Spinner {
     ticks: u32,
     /// Since the last pause.
     silent_ticks: u32,
@@ -24,9 +24,9 @@ struct Activity {
     line: Option<ProgressBar>,
 }
 
-impl Activity {
-    const fn new() -> Activity {
-        Activity { ticks: 0, silent_ticks: 0, pauses: 0, description: String::new(), line: None }
+impl Spinner {
+    const fn new() -> Spinner {
+        Spinner { ticks: 0, silent_ticks: 0, pauses: 0, description: String::new(), line: None }
     }
 
     /// Returns the text to show, if any.
@@ -55,49 +55,57 @@ impl Activity {
     }
 }
 
-fn activity() -> MutexGuard<'static, Activity> {
-    ACTIVITY.lock().unwrap_or_else(PoisonError::into_inner)
+fn spinner() -> MutexGuard<'static, Spinner> {
+    SPINNER.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs a program's command. Afterwards, the line is erased and never returns.
+pub fn show_during<T>(command: impl FnOnce() -> T) -> T {
+    start();
+    let result = command();
+    spinner().pause();
+    result
 }
 
 /// Uses a thread of its own, so that the line also moves while the command computes.
-pub(crate) fn start() {
+fn start() {
     let show = || {
         loop {
             std::thread::sleep(Duration::from_secs(1) / TICKS_PER_SECOND);
-            let mut activity = activity();
-            if let Some(text) = activity.tick() {
-                activity.draw(text);
+            let mut spinner = spinner();
+            if let Some(text) = spinner.tick() {
+                spinner.draw(text);
             }
         }
     };
     if stderr().is_terminal() {
         // The command works without the line.
-        drop(std::thread::Builder::new().name("activity".to_owned()).spawn::<_, ()>(show));
+        drop(std::thread::Builder::new().name("spinner".to_owned()).spawn::<_, ()>(show));
     }
 }
 
 /// Says how many of its requests a bulk command has completed.
-pub(crate) fn count(done: usize, total: usize) {
-    activity().description = if done < total { format!("{done} of {total} requests are done") } else { String::new() };
+pub fn count(done: usize, total: usize) {
+    spinner().description = if done < total { format!("{done} of {total} requests are done") } else { String::new() };
 }
 
 /// Keeps the line off the terminal until it is dropped.
 #[must_use]
-pub(crate) struct Pause(());
+pub struct Pause(());
 
-pub(crate) fn pause() -> Pause {
-    activity().pause();
+pub fn pause() -> Pause {
+    spinner().pause();
     Pause(())
 }
 
 /// For reading standard input, which a user may be typing.
-pub(crate) fn pause_for_input() -> Option<Pause> {
+pub fn pause_for_input() -> Option<Pause> {
     stdin().is_terminal().then(pause)
 }
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        activity().pauses -= 1;
+        spinner().pauses -= 1;
     }
 }
 
@@ -105,18 +113,18 @@ impl Drop for Pause {
 mod tests {
     use super::*;
 
-    fn ticks_until_shown(activity: &mut Activity) -> Option<u32> {
-        (1..=10 * SILENT_TICKS_MIN).find(|_| activity.tick().is_some())
+    fn ticks_until_shown(spinner: &mut Spinner) -> Option<u32> {
+        (1..=10 * SILENT_TICKS_MIN).find(|_| spinner.tick().is_some())
     }
 
     #[test]
     fn line_appears_after_two_silent_seconds_and_never_during_a_pause() {
-        let mut activity = Activity::new();
-        assert_eq!(ticks_until_shown(&mut activity), Some(2 * TICKS_PER_SECOND));
-        assert_eq!(activity.tick().unwrap(), "working (2 s)");
-        activity.pause();
-        assert_eq!(ticks_until_shown(&mut activity), None);
-        activity.pauses -= 1;
-        assert_eq!(ticks_until_shown(&mut activity), Some(2 * TICKS_PER_SECOND));
+        let mut spinner = Spinner::new();
+        assert_eq!(ticks_until_shown(&mut spinner), Some(2 * TICKS_PER_SECOND));
+        assert_eq!(spinner.tick().unwrap(), "working (2 s)");
+        spinner.pause();
+        assert_eq!(ticks_until_shown(&mut spinner), None);
+        spinner.pauses -= 1;
+        assert_eq!(ticks_until_shown(&mut spinner), Some(2 * TICKS_PER_SECOND));
     }
 }
