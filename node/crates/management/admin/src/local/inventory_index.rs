@@ -6,6 +6,7 @@
 //! sizes, platforms   sizes with shared blobs; platforms from config blobs
 //! index              names, sizes and push times in memory
 //! sorted_list        the lists of one repository
+//! tag_window         the next pages of a listing of tags
 //! ```
 
 pub(crate) mod bundles;
@@ -14,5 +15,6 @@ pub(crate) mod index;
 pub(crate) mod platforms;
 pub(crate) mod sizes;
 pub(crate) mod sorted_list;
+pub(crate) mod tag_window;
 
 pub use cache::Cache;

@@ -44,7 +44,7 @@ pub async fn image(context: &Context, request: ShowImageRequest) -> Result<ShowI
     let services = context.services();
     let conditions = services.availability.conditions();
     let name = request.repository.clone();
-    let reading = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
+    let reading = query::run_with_bundles(context, &name, query::sizes_in, move |view, index, visibility, bundles| {
         read(view, &conditions, index, visibility, bundles, &request)
     });
     let (mut response, mut configs, transfers) = reading.await?;

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 
 use boxed::boxed;
-use domain::{Digest, Tag};
+use domain::{Digest, RepositoryName, Tag};
 use itertools::Itertools as _;
 use proto::admin::{
     ImageSummary, ListImagesRequest, ListImagesResponse, ListTagsRequest, ListTagsResponse, TagSummary,
 };
+use state::View;
 
 use super::page::{Page, PageRequest, SortKey, check_choice, is_match, parse_query};
 use super::query::{self, require_repository};
@@ -15,7 +16,8 @@ use super::summary::{LISTED_TAGS_MAX, Summarizer};
 use super::{folding, version_order};
 use crate::images::deployments;
 use crate::images::tags::describe_expiry;
-use crate::local::inventory_index::index::TagEntry;
+use crate::local::inventory_index::index::{Repository, TagEntry};
+use crate::local::inventory_index::tag_window::{TagQuery, TagWindow, WINDOW_PAGES};
 use crate::{Context, Error};
 
 /// A larger image is listed without its size.
@@ -30,26 +32,19 @@ pub const TAG_ORDERS: [&str; 3] = ["name", "pushed", "version"];
 pub async fn tags(context: &Context, request: ListTagsRequest) -> Result<ListTagsResponse, Error> {
     check_choice("sort", &request.sort, &TAG_ORDERS)?;
     let text = parse_query(domain::image_name::split(&request.q).1.unwrap_or(&request.q))?;
+    let tag_query = TagQuery { order: request.sort.clone(), text, folds_attachments: request.fold_attachments };
     let page = PageRequest::parse(&request.after, request.limit)?;
     let services = context.services();
     let conditions = services.availability.conditions();
     let name = request.repository.clone();
-    let listing = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
+    let listing = query::run_with_bundles(context, &name, query::names_in, move |view, index, visibility, bundles| {
         let name = require_repository(view, visibility, &request.repository)?;
-        let mut response = ListTagsResponse { revision: view.revision().0, ..ListTagsResponse::default() };
-        let mut matches = Vec::new();
-        if let Some(repository) = index.repository(&name) {
-            for tag in repository.tags.iter().filter(|tag| is_match(tag.name.as_str(), &text)) {
-                if request.fold_attachments && folding::is_attachment(view, &name, repository, tag)? {
-                    response.folded += 1;
-                } else {
-                    matches.push(tag);
-                }
-            }
-        }
-        response.total = matches.len() as u64;
-        let (selected, next) = select_tags(&page, &matches, &request.sort);
-        response.next = next;
+        let window = match index.repository(&name) {
+            Some(repository) => select_page(view, (&name, repository), &tag_query, (&request.after, &page))?,
+            None => TagWindow::default(),
+        };
+        let TagWindow { tags: selected, next, total, folded, .. } = window;
+        let mut response = ListTagsResponse { revision: view.revision().0, next, total, folded, ..Default::default() };
         drop(index);
         let mut summarizer = Summarizer::new(view, &conditions, &name, bundles, visibility)?;
         describe_tags(&mut summarizer, selected, &mut response)?;
@@ -62,6 +57,37 @@ pub async fn tags(context: &Context, request: ListTagsRequest) -> Result<ListTag
         deployments::redact(context, &mut image.deployed);
     }
     Ok(response)
+}
+
+/// A client that asks for a second page usually wants the rest, so the following pages are selected with it.
+fn select_page(
+    view: &View,
+    (name, repository): (&RepositoryName, &Repository),
+    query: &TagQuery,
+    (after, page): (&str, &PageRequest),
+) -> Result<TagWindow, Error> {
+    let mut kept = repository.tag_window.lock();
+    if let Some(selected) = kept.as_ref().and_then(|window| window.page(query, after, page.limit)) {
+        kept.take_if(|_| selected.next.is_none());
+        return Ok(selected);
+    }
+    let mut matches = Vec::new();
+    let mut folded = 0;
+    for tag in repository.tags.iter().filter(|tag| is_match(tag.name.as_str(), &query.text)) {
+        if query.folds_attachments && folding::is_attachment(view, name, repository, tag)? {
+            folded += 1;
+        } else {
+            matches.push(tag);
+        }
+    }
+    let pages = if after.is_empty() { 1 } else { WINDOW_PAGES };
+    let (tags, next) = select_tags(&page.times(pages), &matches, &query.order);
+    let total = matches.len() as u64;
+    let window = TagWindow { query: query.clone(), after: after.to_owned(), tags, next, total, folded };
+    if window.tags.len() <= page.limit {
+        return Ok(window);
+    }
+    Ok(kept.insert(Box::new(window)).page(query, after, page.limit).unwrap_or_default())
 }
 
 /// The tags of a page, each with its cursor, and the cursor of the next page.
@@ -125,7 +151,7 @@ pub async fn images(context: &Context, request: ListImagesRequest) -> Result<Lis
     let services = context.services();
     let conditions = services.availability.conditions();
     let name = request.repository.clone();
-    let listing = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
+    let listing = query::run_with_bundles(context, &name, query::names_in, move |view, index, visibility, bundles| {
         let name = require_repository(view, visibility, &request.repository)?;
         let manifests = index.repository(&name).into_iter().flat_map(|entry| entry.manifests.iter());
         let Page { items, total, mut next } =

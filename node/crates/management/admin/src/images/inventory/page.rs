@@ -46,6 +46,11 @@ impl PageRequest {
         Ok(PageRequest { after, limit })
     }
 
+    /// A request for this many pages.
+    pub(super) fn times(&self, pages: usize) -> Self {
+        PageRequest { after: self.after.clone(), limit: self.limit * pages }
+    }
+
     fn after(&self) -> Option<SortKey<'_>> {
         self.after.as_ref().map(|(rank, name, item)| SortKey(*rank, name, item))
     }

@@ -10,7 +10,7 @@ use state::rows::{Pulls, QuotaRow};
 use tokio_util::sync::CancellationToken;
 
 use crate::local::inventory_index::bundles::Bundles;
-use crate::local::inventory_index::cache::{IndexGuard, Select};
+use crate::local::inventory_index::cache::{IndexGuard, Need, Select};
 use crate::local::inventory_index::index::Selection;
 use crate::parse::parse_repository;
 use crate::policies::retention::quota_resources;
@@ -29,22 +29,45 @@ pub(super) async fn run_on<T: Send + 'static>(
     select: Option<Select>,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    run_for(context, sizes_of(context, select), query).await
+}
+
+/// Only the whole index can tell which entries of a blob are hidden.
+fn sizes_of(context: &Context, select: Option<Select>) -> Need {
+    select.filter(|_| context.visibility().is_all()).map_or(Need::Everything, Need::Sizes)
+}
+
+/// For a query that shows the sizes of a repository's images with their shared blobs.
+pub(super) fn sizes_in(context: &Context, repository: &str) -> Need {
+    sizes_of(context, select_repository(repository))
+}
+
+/// For a query that lists a repository. Nothing is read for a hidden one.
+pub(super) fn names_in(context: &Context, repository: &str) -> Need {
+    let visible = parse_repository(repository).ok().filter(|name| context.visibility().includes(name));
+    visible.map_or_else(|| Need::Sizes(Box::new(|_: &View| Ok(Selection::default()))), Need::Names)
+}
+
+async fn run_for<T: Send + 'static>(
+    context: &Context,
+    need: Need,
+    query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     let services = context.services();
     let visibility = context.visibility();
     // A client that may pull nothing must not be able to make the node build or keep the index.
     if visibility.prefixes_within("").is_empty() {
         return query(&services.metadata.local_view()?, IndexGuard::Partial(Box::default()), visibility);
     }
-    // Only the whole index can tell which entries of a blob are hidden.
-    let select = select.filter(|_| visibility.is_all());
     let visibility = visibility.clone();
-    services.inventory.read(&services.metadata, select, move |view, index| query(view, index, &visibility)).await
+    services.inventory.read(&services.metadata, need, move |view, index| query(view, index, &visibility)).await
 }
 
 /// Runs a query that describes images of one repository. If it meets new bundles, reads them and runs it again.
 pub(super) async fn run_with_bundles<T: Send + 'static>(
     context: &Context,
     repository: &str,
+    need: fn(&Context, &str) -> Need,
     query: impl Fn(&View, IndexGuard, &Visibility, &Bundles) -> Result<T, Error> + Send + Sync + 'static,
 ) -> Result<T, Error> {
     let services = context.services();
@@ -53,7 +76,7 @@ pub(super) async fn run_with_bundles<T: Send + 'static>(
     let attempt = || {
         let query = Arc::clone(&query);
         let bundles = Arc::clone(&bundles);
-        run_on(context, select_repository(repository), move |view, index, visibility| {
+        run_for(context, need(context, repository), move |view, index, visibility| {
             query(view, index, visibility, &bundles)
         })
     };

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
+use domain::RepositoryName;
 use runtime::clock;
 use state::view::Error as StateError;
 use state::{ContentKey, View};
@@ -26,11 +27,26 @@ const PARTIAL_ROWS_MAX: u64 = 250_000;
 /// Finds the repositories that a query needs.
 pub(crate) type Select = Box<dyn FnOnce(&View) -> Result<Selection, StateError> + Send>;
 
+/// What a query reads. Until the whole index exists, it may get only that.
+pub(crate) enum Need {
+    Everything,
+    /// Some repositories with their sizes, which are read again for each query.
+    Sizes(Select),
+    /// The tags and manifests of one repository. They are kept, because a listing needs them for each page.
+    Names(RepositoryName),
+}
+
+impl Need {
+    fn is_met_by(&self, index: &Index) -> bool {
+        index.only.as_ref().is_none_or(|only| matches!(self, Need::Names(name) if name == only))
+    }
+}
+
 #[derive(derive_more::Deref)]
 #[deref(forward)]
 pub(crate) enum IndexGuard {
     /// Other queries wait while this exists.
-    Whole(OwnedMappedMutexGuard<Option<Index>, Index>),
+    Kept(OwnedMappedMutexGuard<Option<Index>, Index>),
     /// Built for one query.
     Partial(Box<Index>),
 }
@@ -48,12 +64,11 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Runs `query` on a blocking thread, with an index and a view of the same revision. Until the whole index exists,
-    /// a query with `select` may get a partial one.
+    /// Runs `query` on a blocking thread, with an index and a view of the same revision.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         metadata: &consensus::Handle,
-        select: Option<Select>,
+        need: Need,
         query: impl FnOnce(&View, IndexGuard) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let metadata = metadata.clone();
@@ -65,15 +80,20 @@ impl Cache {
         self.queried.notify_one();
         let run = move || {
             let current = update(&metadata, slot.take())?;
-            if current.is_none()
-                && let Some(select) = select
-                && let Some((view, index)) = build_partial(&metadata, select, &partial_rows)?
-            {
-                drop(slot);
-                return query(&view, IndexGuard::Partial(Box::new(index)));
-            }
-            let (view, index) = current.map_or_else(|| build(&metadata), Ok)?;
-            query(&view, IndexGuard::Whole(OwnedMutexGuard::map(slot, |slot| slot.insert(index))))
+            let (view, index) = match (current, need) {
+                (Some(current), need) if need.is_met_by(&current.1) => current,
+                (names, Need::Sizes(select)) => match build_partial(&metadata, select, &partial_rows)? {
+                    Some((view, index)) => {
+                        *slot = names.map(|(_, names)| names);
+                        drop(slot);
+                        return query(&view, IndexGuard::Partial(Box::new(index)));
+                    }
+                    None => build(&metadata)?,
+                },
+                (_, Need::Names(name)) => build_names(&metadata, name, &partial_rows)?,
+                (_, Need::Everything) => build(&metadata)?,
+            };
+            query(&view, IndexGuard::Kept(OwnedMutexGuard::map(slot, |slot| slot.insert(index))))
         };
         runtime::spawn_blocking(run).await?
     }
@@ -136,6 +156,22 @@ fn build_partial(
     }
     let index = Index::partial(&view, &selection)?;
     Ok(Some((view, index)))
+}
+
+/// Builds the whole index instead if the names would exceed [`PARTIAL_ROWS_MAX`] after those of earlier queries.
+fn build_names(
+    metadata: &consensus::Handle,
+    repository: RepositoryName,
+    spent_rows: &AtomicU64,
+) -> Result<(Arc<View>, Index), Error> {
+    metadata.journal().lock().subscribe();
+    let view = metadata.local_view()?;
+    let rows = view.repository(&repository)?.map_or(0, |row| row.tags + row.manifests);
+    if spent_rows.fetch_add(rows, Ordering::Relaxed) + rows > PARTIAL_ROWS_MAX {
+        return build(metadata);
+    }
+    let index = Index::read_names_of(&view, repository)?;
+    Ok((Arc::new(view), index))
 }
 
 /// Reads the two halves of the index in parallel. Meanwhile it empties the journal, which would overflow under steady

@@ -12,6 +12,7 @@ use state::rows::BlobEntry;
 use state::view::{Content, ContentKind, Error, View};
 
 use super::sorted_list::SortedList;
+use super::tag_window::TagWindow;
 use crate::Visibility;
 
 /// The first 128 bits of a digest. Only reports depend on them being unique.
@@ -49,6 +50,8 @@ pub(crate) struct Repository {
     pub(crate) tags: SortedList<TagEntry>,
     pub(crate) manifests: SortedList<ManifestEntry>,
     pub(crate) blob_entries: SortedList<IndexedBlobEntry>,
+    /// Valid until a tag or a manifest changes.
+    pub(crate) tag_window: parking_lot::Mutex<Option<Box<TagWindow>>>,
 }
 
 impl Repository {
@@ -58,6 +61,9 @@ impl Repository {
     }
 
     fn set(&mut self, content: Content, blobs: &mut Blobs) {
+        if matches!(content, Content::Tag(..) | Content::Manifest(..)) {
+            *self.tag_window.get_mut() = None;
+        }
         match content {
             Content::Repository { exists } => self.exists = exists,
             Content::Tag(name, row) => {
@@ -193,6 +199,8 @@ impl Selection {
 pub(crate) struct Index {
     repositories: BTreeMap<TreeKey, Box<Repository>>,
     pub(crate) blobs: Blobs,
+    /// Set if the index has only the tags and manifests of this repository.
+    pub(super) only: Option<RepositoryName>,
 }
 
 impl Index {
@@ -203,6 +211,15 @@ impl Index {
             view.scan_content(kind, None, |name, rows| index.set_all(name, rows))?;
         }
         Ok(index)
+    }
+
+    /// Reads the tags and manifests of one repository.
+    pub(super) fn read_names_of(view: &View, repository: RepositoryName) -> Result<Index, Error> {
+        let mut index = Index::default();
+        for kind in [ContentKind::Repository, ContentKind::Manifest, ContentKind::Tag] {
+            view.scan_content(kind, Some(&repository), |name, rows| index.set_all(name, rows))?;
+        }
+        Ok(Index { only: Some(repository), ..index })
     }
 
     /// Reads the second half of an index: blob entries and blobs.
@@ -258,6 +275,9 @@ impl Index {
     pub(super) fn update(&mut self, view: &View, changed: &BTreeSet<ContentKey>) -> Result<(), Error> {
         for key in changed {
             let (repository, content) = view.content(key)?;
+            if self.only.as_ref().is_some_and(|only| *only != repository || matches!(content, Content::BlobEntry(..))) {
+                continue;
+            }
             let blob = match &content {
                 Content::BlobEntry(digest, Some(_)) => view.blob(digest)?.map(|blob| (*digest, blob.size)),
                 _ => None,
