@@ -97,7 +97,8 @@ fn read_page(
             }
         }
         fallback_entries.remove(&row.digest);
-        if !(if query.selects(&row) { page.try_push(row) } else { page.skip(&row) }) {
+        let is_listed = query.selects(&row) && !view.is_hidden_part(&query.repository, &row.digest)?;
+        if !(if is_listed { page.try_push(row) } else { page.skip(&row) }) {
             return Ok(page.finish_with_cursor());
         }
     }

@@ -142,6 +142,7 @@ fn read_head(
     reference: &Reference,
 ) -> Result<Option<ManifestHead>, state::view::Error> {
     let digest = match reference {
+        Reference::Digest(digest) if view.is_hidden_part(repository, digest)? => return Ok(None),
         Reference::Digest(digest) => *digest,
         Reference::Tag(tag) => match view.tag(repository, tag)? {
             Some(row) => row.digest,

@@ -50,8 +50,10 @@ impl ApplyContext<'_> {
         let entry: Option<EntryRow> = self.state.row(&Item::manifest(digest).key(repository))?;
         let is_same_repository = entry.is_some_and(|entry| (created..=deleted).contains(&entry.deletion.revision));
         // One old image does not turn a new repository into the old one.
-        let joins_other_images = matches!(self.proposal.command, Command::Trash(TrashChange::Image { .. }))
-            && self.state.repository(repository)?.is_some_and(|row| row.manifests > 0);
+        let is_one_image = matches!(self.proposal.command, Command::Trash(TrashChange::Image { .. }))
+            || self.has_image_job(repository)?;
+        let joins_other_images =
+            is_one_image && self.state.repository(repository)?.is_some_and(|row| row.manifests > 0);
         if !is_same_repository || joins_other_images || self.state.contains_key(&description_key(repository))? {
             return Ok(());
         }

@@ -272,6 +272,9 @@ impl ApplyContext<'_> {
     pub(super) fn expire(&mut self, candidates: &ExpireRequest) -> ApplyResult {
         let ExpireRequest { repository, newest, tags, untagged } = candidates;
         check_limit(LimitKind::RetainedTags, newest.len(), self.rules.retained_tags_max)?;
+        if self.has_image_job(repository)? {
+            return Ok(Outcome::Done);
+        }
         let changes_before = self.state.changes();
         let evaluator = RetentionEvaluator::new(self.state, repository)?;
         let mut newer = Vec::new();

@@ -6,6 +6,7 @@
 //!   placement and decommissioning, but not for pulls or mounts. For quotas, see [`super::team_trash`].
 
 mod entries;
+pub(crate) mod image_jobs;
 pub(crate) mod jobs;
 pub(crate) mod permanent;
 mod removal;
@@ -33,7 +34,7 @@ use crate::table::Error;
 use crate::table::blocks::is_evidence;
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
-use crate::table::trash::{Index, Item, job_key};
+use crate::table::trash::{ImageJob, Index, Item, job_key};
 
 /// The longest trash period: 365 days.
 const PERIOD_MS_MAX: u64 = 365 * 86_400_000;
@@ -89,7 +90,8 @@ impl ApplyContext<'_> {
         let report = match change {
             TrashChange::DeleteTags { repository, tags } => self.delete_tags(repository, tags)?,
             TrashChange::Image { action, repository, reference, since } => match action {
-                TrashAction::Delete => self.delete_image(repository, reference)?,
+                TrashAction::Delete if !self.has_image_job(repository)? => self.delete_image(repository, reference)?,
+                TrashAction::Delete => return Err(InvalidCommand::RepositoryBusy.into()),
                 _ if self.running_job(repository)?.is_some() => return Err(InvalidCommand::RepositoryBusy.into()),
                 TrashAction::Restore => self.restore_image(repository, reference, since.unwrap_or_default())?,
                 TrashAction::Purge => self.purge_image(repository, reference, since.unwrap_or_default())?,
@@ -190,10 +192,14 @@ impl ApplyContext<'_> {
         immutability.check_signature(&row)?;
         self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
         let deletion = self.deletion(repository)?;
-        self.discard(repository, &plan, &deletion)?;
-        self.record_deleted_parts(repository, &digest, &plan.manifests)?;
         let mut report = TrashReport { digest: Some(digest), period_ms: deletion.period_ms, ..TrashReport::default() };
         plan.add_to(&mut report);
+        let manifests = plan.manifests.clone();
+        let needs_job = self.needs_job(repository, plan.cost, report.manifests)?;
+        let parts = if needs_job { plan.take_parts(&digest) } else { Vec::new() };
+        self.discard(repository, &plan, &deletion)?;
+        self.record_deleted_parts(repository, &digest, &manifests)?;
+        self.start_image_job(TrashAction::Delete, repository, ImageJob { parts, ..ImageJob::default() }, &mut report)?;
         Ok(report)
     }
 
@@ -251,17 +257,18 @@ impl ApplyContext<'_> {
         if let Some(denial) = denial.filter(|_| plan.is_empty()) {
             return Err(Refusal::from(denial).into());
         }
-        let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
+        let mut report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
         self.authorize_tags(repository, Actions::PUSH, plan.tags.keys())?;
         plan.check_quotas(&graph)?;
-        self.restore(repository, &plan, TagAge::Reset)?;
-        for digest in plan.covered() {
-            if let Some(hold_ms) = hold_ms
-                && self.graph(repository).is_live(digest)?
-            {
-                self.hold(repository, digest, hold_ms)?;
-            }
+        let needs_job = self.needs_job(repository, plan.cost, report.manifests)?;
+        let parts = if needs_job { plan.take_parts(&digest) } else { Vec::new() };
+        if parts.is_empty() {
+            self.restore(repository, &plan, TagAge::Reset)?;
         }
+        self.hold_all(repository, plan.covered(), hold_ms)?;
+        let tags = Vec::from_iter(plan.tags);
+        let job = ImageJob { parts, manifests: plan.manifests, tags, hold_ms, ..ImageJob::default() };
+        self.start_image_job(TrashAction::Restore, repository, job, &mut report)?;
         Ok(report)
     }
 
@@ -278,11 +285,14 @@ impl ApplyContext<'_> {
         let mut plan = RemovalPlan::for_purge(&graph, since, IMAGE_COST_MAX)?;
         plan.add_item(&graph, Item::manifest(&digest))?;
         tags.iter().try_for_each(|tag| plan.add_item(&graph, Item::tag(&digest, tag)))?;
-        let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
+        let mut report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
         let deployments = self.deployments(repository)?;
         deployments.check_all(plan.live_tags.keys(), &plan.manifests)?;
         tags.into_iter().try_for_each(|tag| deployments.check_trashed(&Reference::Tag(tag)))?;
+        let needs_job = self.needs_job(repository, plan.cost, report.manifests)?;
+        let parts = if needs_job { plan.take_parts(&digest) } else { Vec::new() };
         self.purge(repository, &plan)?;
+        self.start_image_job(TrashAction::Purge, repository, ImageJob { parts, ..ImageJob::default() }, &mut report)?;
         Ok(report)
     }
 

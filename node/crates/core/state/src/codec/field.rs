@@ -3,7 +3,7 @@
 use domain::event::{Kinds, Position};
 use domain::{
     Blake3Root, Boot, ClusterId, Digest, InvitationId, JoinAttemptId, MemberId, NodeId, RegionId, ReplicaId,
-    RepositoryName, Revision, StoreId,
+    RepositoryName, Revision, StoreId, Tag,
 };
 
 use super::{DecodeError, Reader, Row, Writer};
@@ -115,6 +115,16 @@ impl Field for RepositoryName {
 
     fn read_field(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         RepositoryName::parse(reader.str()?).map_err(|_| DecodeError("repository name is malformed"))
+    }
+}
+
+impl Field for Tag {
+    fn write_field(&self, writer: &mut Writer) {
+        writer.str(self.as_str());
+    }
+
+    fn read_field(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Tag::parse(reader.str()?).map_err(|_| DecodeError("tag is malformed"))
     }
 }
 

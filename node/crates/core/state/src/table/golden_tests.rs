@@ -362,6 +362,15 @@ fn trash_rows(lines: &mut GoldenLines) {
     lines.row("deleted-manifest", &trash::deleted_key(&name, &DIGEST), &deleted);
     lines.row("deleted-manifest-time", &deleted.time_key(&name, &DIGEST), &Marker);
     lines.row("unlinked-blob", &trash::unlinked_key(&name, &DIGEST), &Marker);
+    let image_job = trash::ImageJob {
+        started: Revision(9),
+        parts: vec![DIGEST],
+        remaining: 1,
+        manifests: Vec::new(),
+        tags: vec![(Tag::parse("v1").unwrap(), DIGEST)],
+        hold_ms: Some(3),
+    };
+    lines.row("image-job", &trash::image_job_key(&name), &image_job);
     lines.row("trash-link", &trash::entry_key(&name, &DIGEST), &CountRow(2));
     let usage = TrashUsage { manifests: 1, tags: 2, bytes: 3, repository_deleted: Some(Revision(9)) };
     lines.row("trash-usage", &trash::usage_key(&name), &usage);

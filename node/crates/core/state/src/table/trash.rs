@@ -34,6 +34,8 @@ pub(crate) enum Index {
     DeletedByTime = 9,
     /// `repository ‖ digest` → empty, for a trash blob entry whose blob a client has deleted too.
     Unlinked = 10,
+    /// `repository` → [`ImageJob`].
+    ImageJobs = 11,
 }
 
 impl Index {
@@ -123,6 +125,14 @@ pub(crate) fn job_key(repository: &RepositoryName) -> Vec<u8> {
     KeyBuilder::new(Space::TrashJobs).repository(repository).build()
 }
 
+pub(crate) fn image_job_key(repository: &RepositoryName) -> Vec<u8> {
+    Index::ImageJobs.key().repository(repository).build()
+}
+
+pub(crate) fn repositories_with_image_job(state: &impl ReadState) -> Result<Vec<RepositoryName>, Error> {
+    state.keys(&Index::ImageJobs.key().build(), None, usize::MAX)
+}
+
 pub(crate) fn deleted_prefix(repository: &RepositoryName) -> Vec<u8> {
     Index::Deleted.key().repository(repository).build()
 }
@@ -194,7 +204,7 @@ impl BodyRow {
     }
 }
 
-/// A deletion, restore or purge of a whole repository.
+/// A deletion, restore or purge of a whole repository, or of the large image that its report names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrashJob {
     pub action: TrashAction,
@@ -213,6 +223,42 @@ pub struct TrashJob {
     pub failure: Option<Refusal>,
 }
 
+impl TrashJob {
+    pub(crate) fn new(action: TrashAction, repository: &RepositoryName, start: Deletion, report: TrashReport) -> Self {
+        TrashJob {
+            action,
+            repository: repository.clone(),
+            start,
+            since: Revision(0),
+            cursor: None,
+            has_uploads: false,
+            report,
+            is_running: true,
+            failure: None,
+        }
+    }
+
+    pub fn is_for_image(&self) -> bool {
+        self.report.digest.is_some()
+    }
+}
+
+/// The plan of a running [`TrashJob`] for one image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ImageJob {
+    pub(crate) started: Revision,
+    /// The manifests that the steps move, from the last to the first.
+    pub(crate) parts: Vec<Digest>,
+    /// The number of parts that no step has reached.
+    pub(crate) remaining: u64,
+    /// What the last step of a restore brings back.
+    pub(crate) manifests: Vec<Digest>,
+    pub(crate) tags: Vec<(Tag, Digest)>,
+    /// How long rules must keep the restored manifests.
+    pub(crate) hold_ms: Option<u64>,
+}
+
+impl_row!(ImageJob { started, parts, remaining, manifests, tags, hold_ms });
 impl_row!(PeriodRow(_));
 impl_row!(CountRow(_));
 impl_row!(Deletion { revision, at_ms, actor, period_ms });

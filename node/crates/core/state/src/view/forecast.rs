@@ -18,7 +18,7 @@ use crate::table::Batch;
 use crate::table::read::{ReadState, parse_key};
 use crate::table::retention::{AgeRow, RemovalRow};
 use crate::table::space::{self, Space};
-use crate::table::trash::{Item, job_key};
+use crate::table::trash::{Item, job_key, repositories_with_image_job};
 
 /// Longer than any useful retention period: 100 years.
 const LONG_TIME_MS: u64 = 36_500 * 86_400_000;
@@ -73,7 +73,7 @@ pub struct DeletionForecast {
 /// The state as it would be after some commands.
 pub struct Trial {
     pub after: View,
-    /// False if a job on a whole repository stopped at a limit.
+    /// False if a job of the trash stopped at a limit.
     pub is_complete: bool,
 }
 
@@ -88,7 +88,7 @@ impl View {
         Ok(self.try_commands(wall_ms, commands, &|| true)?.map(|trial| trial.after))
     }
 
-    /// Like [`View::after_at`]. A job on a whole repository stops early when `should_continue` returns false.
+    /// Like [`View::after_at`]. A job of the trash stops early when `should_continue` returns false.
     pub fn try_commands(
         &self,
         wall_ms: u64,
@@ -96,13 +96,15 @@ impl View {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<Result<Trial, Refusal>, Error> {
         let mut scratch = Scratch { wall_ms, ..Scratch::new(self)? };
-        let mut is_complete = true;
+        let mut is_complete = scratch.finish_image_jobs(should_continue)?;
         for command in commands {
             if let Outcome::Refused(refusal) = scratch.run(command.clone())? {
                 return Ok(Err(refusal));
             }
             if let Command::Trash(TrashChange::Repository { repository, .. }) = command {
                 is_complete &= scratch.finish_job(repository, should_continue)?;
+            } else if let Command::Trash(TrashChange::Image { .. }) = command {
+                is_complete &= scratch.finish_image_jobs(should_continue)?;
             }
         }
         Ok(Ok(Trial { after: scratch.into_view(self), is_complete }))
@@ -118,6 +120,13 @@ impl View {
         limit: usize,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<DeletionForecast, Error> {
+        // Rules wait for the job of an image.
+        if !repositories_with_image_job(&self.rows)?.is_empty() {
+            return match self.try_commands(0, &[], should_continue)? {
+                Ok(Trial { after, is_complete: true }) => after.forecast_deletions(prefix, limit, should_continue),
+                _ => Ok(DeletionForecast::default()),
+            };
+        }
         let rules = self.related_eviction_rules(prefix)?;
         let widest = rules.iter().map(|rule| rule.prefix.as_str()).chain([prefix]).min_by_key(|prefix| prefix.len());
         let names = self.repositories_at(widest.unwrap_or(prefix))?;
@@ -242,6 +251,15 @@ impl Scratch {
                 return Ok(false);
             }
             self.run(Command::Trash(TrashChange::Advance(repository.clone())))?;
+        }
+        Ok(true)
+    }
+
+    fn finish_image_jobs(&mut self, should_continue: &dyn Fn() -> bool) -> Result<bool, Error> {
+        for repository in repositories_with_image_job(&self.batch)? {
+            if !self.finish_job(&repository, should_continue)? {
+                return Ok(false);
+            }
         }
         Ok(true)
     }

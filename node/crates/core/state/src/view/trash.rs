@@ -9,6 +9,7 @@ use super::{Error, View};
 use crate::apply::attached_tags::companion_subject;
 use crate::apply::deployments::Deployments;
 use crate::apply::graph::Graph;
+use crate::apply::trash::image_jobs::is_hidden_part;
 use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::selection::is_separate_attachment;
 use crate::apply::trash::{KeepReason, expired_items, jobs, keep_reason};
@@ -288,6 +289,15 @@ impl View {
         Ok(jobs::preview(&graph, self.trash_rules()?, action, since, self.wall_ms)?)
     }
 
+    /// True if clients must not see a stored manifest, because its image is being deleted or restored in steps.
+    pub fn is_hidden_part(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(is_hidden_part(&Graph { state: &self.rows, repository }, digest)?)
+    }
+
+    pub fn running_trash_job(&self, repository: &RepositoryName) -> Result<Option<TrashJob>, Error> {
+        Ok(self.rows.row(&trash::job_key(repository))?)
+    }
+
     /// The running jobs, at most one per repository.
     pub fn trash_jobs(&self) -> Result<Vec<TrashJob>, Error> {
         Ok(self.rows.all::<RepositoryName, _>(Space::TrashJobs)?.into_iter().map(|(_, job)| job).collect())
@@ -298,7 +308,7 @@ impl View {
         if self.is_before_removal(repository.as_str(), started)? {
             return Ok(None);
         }
-        let running = self.rows.row::<TrashJob>(&trash::job_key(repository))?;
+        let running = self.running_trash_job(repository)?;
         let finished = self.rows.list::<u64, TrashJob>(&Index::FinishedJobs.key().build(), None, usize::MAX)?;
         let mut jobs = running.into_iter().chain(finished.into_iter().map(|(_, job)| job));
         Ok(jobs.find(|job| job.start.revision == started && job.repository == *repository))

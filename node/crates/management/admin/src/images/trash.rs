@@ -2,6 +2,7 @@
 
 mod backups;
 mod gated;
+mod image_job;
 mod listing;
 mod request;
 mod risk;
@@ -294,7 +295,8 @@ async fn propose(
     target: &Target,
     change: TrashChange,
 ) -> Result<(Revision, TrashReport), Error> {
-    let applied = services.metadata.propose(origin, Command::Trash(change)).await.map_err(|error| match error {
+    let proposed = Box::pin(image_job::propose(services, origin, &target.repository, change)).await?;
+    let applied = proposed.map_err(|error| match error {
         ProposeError::Refused(refusal) => explain(services, target, refusal),
         other => other.into(),
     })?;

@@ -346,8 +346,8 @@ fn describe_trash(change: &TrashChange, outcome: &Outcome) -> Option<AuditRecord
         .with_optional("digest", report.digest)
         .with_optional("since", since)
         .with_optional("trash-ms", (report.period_ms > 0).then_some(report.period_ms));
-    // A job's totals are not known yet.
-    Some(match report.job {
+    // The totals of a job on a whole repository are not known yet.
+    Some(match report.job.filter(|_| report.digest.is_none()) {
         Some(job) => record.with("job", job),
         None => record.with("manifests", report.manifests).with("tag-count", report.tags.count),
     })

@@ -4,6 +4,7 @@
 
 use domain::{Digest, RepositoryName, Tag};
 
+use crate::access::covers;
 use crate::apply::ApplyContext;
 use crate::apply::attached_tags::attached_image;
 use crate::command::Eviction;
@@ -16,6 +17,7 @@ use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::{LastUse, ReadRemotes as _, last_use_key};
 use crate::table::space::{self, Space};
+use crate::table::trash::repositories_with_image_job;
 use crate::table::undo::is_held;
 
 /// The images that a signature or another artifact is attached to, by its subject or by its tags.
@@ -70,6 +72,7 @@ impl ApplyContext<'_> {
         let Eviction { repository, rule, last_use, manifests, blobs } = eviction;
         if !self.state.eviction_rules_of(repository)?.contains(rule)
             || self.state.retention_suspended_by(repository)?.is_some()
+            || repositories_with_image_job(self.state)?.iter().any(|name| covers(&rule.prefix, name.as_str()))
         {
             return Ok(());
         }

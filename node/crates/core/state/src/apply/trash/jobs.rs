@@ -22,7 +22,7 @@ use crate::table::trash::{self, Index, Item, TrashJob};
 
 /// The work after which a step ends, in tags, manifests and descriptors. Each changes about ten rows.
 pub(super) const STEP_COST: usize = 400;
-/// The most work for one image, which is never split across commands.
+/// The most work for one image, which one command plans.
 pub(super) const IMAGE_COST_MAX: usize = 16_384;
 /// Finished jobs whose results are kept.
 const FINISHED_JOBS_MAX: usize = 100;
@@ -150,7 +150,7 @@ impl ApplyContext<'_> {
         if let Some(job) = self.running_job(repository)? {
             // A running restore or purge does not reach what was deleted after its start.
             let is_outdated = action != TrashAction::Delete && !graph.timeline(job.start.revision, None, 1)?.is_empty();
-            let is_same = (job.action, job.since) == (action, since) && !is_outdated;
+            let is_same = (job.action, job.since) == (action, since) && !is_outdated && !job.is_for_image();
             return if is_same { Ok(job.report) } else { Err(InvalidCommand::RepositoryBusy.into()) };
         }
         let (start, mut report) = (self.deletion(repository)?, TrashReport::default());
@@ -167,17 +167,7 @@ impl ApplyContext<'_> {
         {
             return Err(Refusal::UnknownManifest.into());
         }
-        let mut job = TrashJob {
-            action,
-            repository: repository.clone(),
-            start,
-            since,
-            cursor: None,
-            has_uploads: false,
-            report,
-            is_running: true,
-            failure: None,
-        };
+        let mut job = TrashJob { since, ..TrashJob::new(action, repository, start, report) };
         if self.step(&mut job)? {
             job.report.job = Some(self.index);
             self.state.put(trash::job_key(repository), &job)?;
@@ -205,6 +195,9 @@ impl ApplyContext<'_> {
     /// Returns true if another step is needed.
     fn step(&mut self, job: &mut TrashJob) -> Result<bool, ApplyError> {
         let repository = &job.repository.clone();
+        if let Some(image) = self.state.row(&trash::image_job_key(repository))? {
+            return Ok(self.advance_image_job(job, image)?);
+        }
         let graph = &self.graph(repository);
         match job.action {
             TrashAction::Delete => {
@@ -304,20 +297,18 @@ impl ApplyContext<'_> {
         Ok(1)
     }
 
-    fn running_deletion(&self, repository: &RepositoryName) -> Result<Option<TrashJob>, Error> {
-        Ok(self.running_job(repository)?.filter(|job| job.action == TrashAction::Delete))
-    }
-
     /// Keeps a running deletion from removing a new entry before its manifest arrives.
     pub(in crate::apply) fn protect_upload(&mut self, repository: &RepositoryName) -> Result<(), Error> {
-        let Some(job) = self.running_deletion(repository)? else { return Ok(()) };
+        let running = self.running_job(repository)?;
+        let Some(job) = running.filter(|job| job.action == TrashAction::Delete) else { return Ok(()) };
         self.state.put(trash::job_key(repository), &TrashJob { has_uploads: true, ..job })
     }
 
-    /// Keeps a running deletion from removing the older children of a pushed index.
+    /// Keeps a running job from removing or hiding the older children of a pushed index.
     pub(in crate::apply) fn protect_children(&mut self, put: &PutManifest) -> Result<(), Error> {
         let repository = &put.repository;
-        let Some(job) = self.running_deletion(repository)? else { return Ok(()) };
+        let takes_children = |job: &TrashJob| job.action == TrashAction::Delete || job.is_for_image();
+        let Some(job) = self.running_job(repository)?.filter(takes_children) else { return Ok(()) };
         let children = put.children.iter().filter(|child| child.may_be_manifest);
         let mut pending: std::collections::VecDeque<Digest> = children.map(|child| child.digest).collect();
         let mut cost = 0;

@@ -53,6 +53,22 @@ impl RemovalPlan {
         Ok(RemovalPlan { is_purge: true, since, ..RemovalPlan::for_deletion(graph, cost_max)? })
     }
 
+    /// A step of a job, whose first command has decided that these parts go.
+    pub(super) fn of_parts(graph: &Graph<'_, impl ReadState>, parts: Vec<Digest>) -> Result<Self, Error> {
+        let mut plan = RemovalPlan::default();
+        for digest in parts {
+            let list = if graph.exists(&digest)? { &mut plan.manifests } else { &mut plan.deleted };
+            list.insert(digest);
+        }
+        Ok(plan)
+    }
+
+    /// Leaves only the image's own manifest and the tags in the plan.
+    pub(super) fn take_parts(&mut self, image: &Digest) -> Vec<Digest> {
+        let manifests = self.manifests.extract_if(.., |digest| digest != image);
+        manifests.chain(self.deleted.extract_if(.., |digest| digest != image)).collect()
+    }
+
     /// Adds a trashed tag, or a trashed or permanently deleted manifest with its parts.
     pub(super) fn add_item(&mut self, graph: &Graph<'_, impl ReadState>, item: Item) -> Result<(), Error> {
         let Some(entry) = graph.entry(&item)? else {

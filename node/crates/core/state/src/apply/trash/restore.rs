@@ -27,7 +27,7 @@ use crate::table::{Error, space};
 #[derive(Default)]
 pub(crate) struct RestorePlan {
     /// Trashed manifests, parents first.
-    manifests: Vec<Digest>,
+    pub(super) manifests: Vec<Digest>,
     pub(super) tags: BTreeMap<Tag, Digest>,
     skipped: BTreeSet<Tag>,
     missing: BTreeSet<Digest>,
@@ -57,6 +57,12 @@ impl RestorePlan {
     /// The live and trashed manifests that the plan covers.
     pub(super) fn covered(&self) -> impl Iterator<Item = &Digest> {
         self.visited.iter()
+    }
+
+    /// Leaves only the image's own manifest, the tags and their manifests in the plan.
+    pub(super) fn take_parts(&mut self, image: &Digest) -> Vec<Digest> {
+        let staying = BTreeSet::from_iter(self.tags.values().chain([image]));
+        self.manifests.extract_if(.., |digest| !staying.contains(&*digest)).collect()
     }
 
     /// Adds a manifest with its children, referrers and companion tags, and the tags of those that are trashed.

@@ -70,9 +70,15 @@ impl ApplyContext<'_> {
         self.mark_restored(repository, digest, undo.hold)
     }
 
-    /// Keeps the rules that deleted an image from deleting it again at once. Counting it as a new push would make them
-    /// delete other images instead.
-    pub(super) fn hold(&mut self, repository: &RepositoryName, digest: &Digest, period_ms: u64) -> Result<(), Error> {
+    /// Keeps the rules that deleted an image from deleting its live manifests again immediately. Counting it as a new
+    /// push would make them delete other images instead. `period_ms` is `None` unless a rule deleted it.
+    pub(super) fn hold_all<'a>(
+        &mut self,
+        repository: &RepositoryName,
+        digests: impl IntoIterator<Item = &'a Digest>,
+        period_ms: Option<u64>,
+    ) -> Result<(), Error> {
+        let Some(period_ms) = period_ms else { return Ok(()) };
         let rules = self.state.deletion_rules(repository.as_str())?;
         let retention = &rules.retention.retention;
         let expiry_ms = rules.expiry.iter().map(|expiry| expiry.rule.age_ms).max();
@@ -80,7 +86,13 @@ impl ApplyContext<'_> {
         let hold_ms = ages.into_iter().flatten().fold(period_ms, u64::max);
         // Cluster time lags by up to one tick.
         let until_ms = (self.now_ms() + self.rules.tick_ms_max).saturating_add(hold_ms);
-        self.mark_restored(repository, digest, Some(Hold { until_ms, rules: fingerprint(&rules) }))
+        let rules = fingerprint(&rules);
+        for digest in digests {
+            if self.graph(repository).is_live(digest)? {
+                self.mark_restored(repository, digest, Some(Hold { until_ms, rules }))?;
+            }
+        }
+        Ok(())
     }
 
     fn mark_restored(&mut self, repository: &RepositoryName, digest: &Digest, hold: Option<Hold>) -> Result<(), Error> {

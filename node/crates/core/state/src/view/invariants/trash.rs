@@ -10,7 +10,8 @@ use crate::table::read::ReadState;
 use crate::table::space::Space;
 use crate::table::team::{DeletedBlobRow, TeamTrash, TrashCounters};
 use crate::table::trash::{
-    CountRow, DeletedManifest, EntryRow, Index, Item, TrashedManifest, blob_key, deleted_key, unlinked_key,
+    CountRow, DeletedManifest, EntryRow, Index, Item, TrashJob, TrashedManifest, blob_key, deleted_key, image_job_key,
+    unlinked_key,
 };
 
 pub(super) fn check(rows: &Rows<'_>) {
@@ -57,6 +58,8 @@ pub(super) fn check(rows: &Rows<'_>) {
         assert!(!exists(&key), "a permanently deleted manifest is live or trashed");
         indexes.extend([deleted_key(&key.0, &key.1), row.time_key(&key.0, &key.1)]);
     }
+    let jobs = rows.map::<RepositoryName, TrashJob>(Space::TrashJobs);
+    indexes.extend(jobs.values().filter(|job| job.is_for_image()).map(|job| image_job_key(&job.repository)));
     let stored = rows.in_space(Space::TrashIndexes).into_iter().map(|(key, _)| key);
     assert_eq!(BTreeSet::from_iter(stored.filter(|key| key[1] != Index::FinishedJobs as u8)), indexes, "trash indexes");
     let mut stored: BTreeMap<RepositoryName, TrashUsage> = rows.map(Space::TrashUsage);

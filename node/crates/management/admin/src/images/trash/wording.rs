@@ -48,8 +48,8 @@ fn content(report: &TrashReport) -> String {
 
 pub(super) fn describe_job(view: &View, job: TrashJob) -> TrashOperation {
     let visibility = Visibility::none();
-    let target =
-        Target { action: job.action, repository: job.repository, reference: None, tags: Vec::new(), visibility };
+    let reference = job.report.digest.map(Reference::Digest);
+    let target = Target { action: job.action, repository: job.repository, reference, tags: Vec::new(), visibility };
     let report = TrashReport { job: job.report.job.filter(|_| job.is_running), ..job.report };
     let progress = content(&report);
     let operation = target.with_next_steps(view, target.describe(job.start.revision, report, false));
@@ -127,6 +127,9 @@ impl Target {
                 format!("Nothing of {what} can be restored.")
             }
             (true, _) => format!("Would {} {what}: {}.", self.action, content(report)),
+            (false, Some(_)) if self.reference.is_some() => {
+                format!("{running} {what} in the background: {}.", content(report))
+            }
             (false, Some(_)) => format!("{running} {what} in the background: {} so far.", content(report)),
             (false, None) => format!("{done} {what}: {}.", content(report)),
         };
