@@ -22,6 +22,7 @@ pub(crate) mod dns;
 pub(crate) mod events;
 pub(crate) mod expiry;
 mod gaps;
+pub(crate) mod gate_index;
 pub(crate) mod gates;
 pub(crate) mod hash;
 pub(crate) mod identity;

@@ -1,15 +1,16 @@
 //! Dry runs of changes to settings, so that `cluster-cli apply` can validate a whole file before it changes anything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use boxed::boxed;
+use itertools::Itertools as _;
 use state::Resource;
 use state::outcome::{GateError, InvalidCommand};
 use state::rows::Gate;
 use state::rows::RemoteKind;
 
 use crate::error::VERSION_HINT;
-use crate::paging::page_after;
+use crate::paging::{page_after, page_limit};
 use crate::registries::remotes;
 use crate::runner::{Intent, Mutation as _, WarningCode};
 use crate::types::change_webhook_request::Change as WebhookChange;
@@ -87,30 +88,52 @@ pub async fn list_foreign(
 ) -> Result<ListForeignSettingsResponse, Error> {
     let scan = move |context: &Context| {
         let acts_for_team = context.acts_for_team() || !request.teams.is_empty();
-        let mut owners = BTreeMap::new();
-        if acts_for_team {
-            let named = BTreeSet::from_iter(request.teams);
+        let named = BTreeSet::from_iter(request.teams.iter().cloned());
+        let everything = BTreeSet::from([String::new()]);
+        let prefixes = if acts_for_team {
             named.iter().try_for_each(|team| context.authorize_namespace(team, Operation::ListForeignSettings))?;
-            for prefix in if named.is_empty() { context.administered_prefixes() } else { &named } {
-                owners.extend(context.view().setting_owners(prefix)?);
-            }
+            if named.is_empty() { context.administered_prefixes() } else { &named }
         } else {
             context.authorize(Operation::ListForeignSettings)?;
-            for (key, is_team) in context.view().setting_owners("")? {
-                let is_listed = match team_only_resource(&key) {
-                    Some(resource) => request.all_kinds && is_team && context.etag(&resource)?.is_some(),
-                    None => true,
-                };
-                owners.extend(is_listed.then_some((key, is_team)));
-            }
+            &everything
+        };
+        let mut settings = BTreeSet::new();
+        for prefix in prefixes {
+            settings.extend(foreign_under(context, &request, prefix, acts_for_team)?);
         }
-        owners.retain(|[.., name], is_team| *is_team != acts_for_team && context.owner_of(name).is_none());
-        let (page, next) =
-            page_after(Vec::from_iter(owners.into_keys()), &request.after, request.limit, |key| key.join(" "))?;
+        let (page, next) = page_after(settings, &request.after, request.limit, |key| key.join(" "))?;
         let items = page.into_iter().map(|[prefix, kind, name]| ForeignSetting { kind, prefix, name }).collect();
         Ok(ListForeignSettingsResponse { items, next, acts_for_team })
     };
     context.blocking(scan).await
+}
+
+/// The foreign settings under a prefix that follow the request's cursor: one more than a page, if there are so many.
+fn foreign_under(
+    context: &Context,
+    request: &ListForeignSettingsRequest,
+    prefix: &str,
+    acts_for_team: bool,
+) -> Result<Vec<[String; 3]>, Error> {
+    let limit = page_limit(request.limit)?;
+    let cursor: (&str, &str, &str) = request.after.splitn(3, ' ').collect_tuple().unwrap_or_default();
+    let first = <[&str; 3]>::from(cursor);
+    let mut settings = Vec::new();
+    for owner in context.view().setting_owners(prefix, first)? {
+        let (setting, is_team) = owner?;
+        if is_team == acts_for_team || context.owner_of(&setting[2]).is_some() || setting == first {
+            continue;
+        }
+        let is_listed = match team_only_resource(&setting).filter(|_| !acts_for_team) {
+            Some(resource) => request.all_kinds && context.etag(&resource)?.is_some(),
+            None => true,
+        };
+        settings.extend(is_listed.then_some(setting));
+        if settings.len() > limit {
+            break;
+        }
+    }
+    Ok(settings)
 }
 
 /// `None` for the kinds that the operators' file can declare for a team.

@@ -95,15 +95,14 @@ impl ApplyContext<'_> {
         let changed = self.last_change()?;
         self.state.put(named(Space::Signers, name), &changed)?;
         self.state.put(named(Space::SignerTrusts, name), trust)?;
-        for (prefix, mut row) in self.state.all::<String, GateRow>(Space::Gates)? {
-            if row.gate.signed_by.iter().any(|signer| signer == name) {
-                match tolerated {
-                    None => row.reverifying.retain(|(signer, _)| signer != name),
-                    Some(_) if row.reverifying.iter().any(|(signer, _)| signer == name) => {}
-                    Some(revision) => row.reverifying.push((name.to_owned(), revision)),
-                }
-                self.request_gate_pass(&prefix, row)?;
+        for id in self.state.gate_index()?.naming(name) {
+            let Some(mut row) = self.state.row::<GateRow>(&gate_key(&id))? else { continue };
+            match tolerated {
+                None => row.reverifying.retain(|(signer, _)| signer != name),
+                Some(_) if row.reverifying.iter().any(|(signer, _)| signer == name) => {}
+                Some(revision) => row.reverifying.push((name.to_owned(), revision)),
             }
+            self.request_gate_pass(&id, row)?;
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use super::access_control::ReadAccess;
 use super::cluster::HashRow;
 use super::derived::{BatchIndex, Slots};
 use super::gaps::Gaps;
+use super::gate_index::GateIndex;
 use super::hash::{self, HashSum};
 use super::read::{Direction, ReadState, parse_key};
 use super::row_counts::RowCounts;
@@ -141,6 +142,7 @@ pub struct Batch {
     access: BatchIndex<AccessControl>,
     zones: BatchIndex<Zones>,
     row_counts: BatchIndex<RowCounts>,
+    gates: BatchIndex<GateIndex>,
     dirty: Vec<Vec<u8>>,
     sum: HashSum,
     recorded: Vec<(Revision, [u8; 32])>,
@@ -173,6 +175,7 @@ impl Batch {
             access: BatchIndex::new(),
             zones: BatchIndex::new(),
             row_counts: BatchIndex::new(),
+            gates: BatchIndex::new(),
             dirty: Vec::new(),
             sum: HashSum::from_bytes(row.hash),
             recorded: row.recorded,
@@ -217,7 +220,8 @@ impl Batch {
         let access = self.access.next_slot(&self.base, self)?;
         let zones = self.zones.next_slot(&self.base, self)?;
         let row_counts = self.row_counts.next_slot(&self.base, self)?;
-        Ok(Slots([access, zones, row_counts]).into_derived())
+        let gates = self.gates.next_slot(&self.base, self)?;
+        Ok(Slots([access, zones, row_counts, gates]).into_derived())
     }
 
     /// Ends a dry run, and returns the rows as they would be. Their stored hash is not updated.
@@ -237,6 +241,10 @@ impl Batch {
             Some(count) => Ok(count),
             None => Ok(self.entries_with_prefix(&space::root(space), None, usize::MAX)?.len()),
         }
+    }
+
+    pub(crate) fn gate_index(&self) -> Result<Arc<GateIndex>, Error> {
+        self.gates.get(&self.base, self)
     }
 
     /// Returns the number of row changes so far, including repeated changes to one row.
@@ -310,6 +318,7 @@ impl Batch {
         self.access.record_change(key);
         self.zones.record_change(key);
         self.row_counts.record_change(key);
+        self.gates.record_change(key);
         self.summary.remotes |= REMOTE_SPACES.iter().any(|&remote| remote as u8 == space);
         if space == Space::Wanted as u8 {
             self.summary.wanted.insert(parse_key(key, 1)?);

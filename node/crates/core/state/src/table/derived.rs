@@ -16,11 +16,12 @@ pub(crate) enum Slot {
     Access,
     Zones,
     RowCounts,
+    Gates,
 }
 
 /// Commits that leave an index unchanged share its slot, so loading it for one of them loads it for all.
 #[derive(Default)]
-pub(super) struct Slots(pub(super) [Derived; 3]);
+pub(super) struct Slots(pub(super) [Derived; 4]);
 
 impl Slots {
     pub(super) fn into_derived(self) -> Derived {

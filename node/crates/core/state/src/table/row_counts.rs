@@ -10,13 +10,14 @@ use super::read::ReadState;
 use super::space::{self, Space};
 use super::{Error, TABLE};
 
-const COUNTED_SPACES: [Space; 7] = [
+const COUNTED_SPACES: [Space; 8] = [
     Space::TeamPolicies,
     Space::RateLimits,
     Space::Signers,
     Space::Gates,
     Space::GateOverrides,
     Space::Blocks,
+    Space::LiftedBlocks,
     Space::Reporters,
 ];
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use domain::site::SiteBlock;
-use domain::{Digest, RepositoryName, Revision, Tag};
+use domain::{Digest, RepositoryName, Revision, ShortDigest, Tag};
 
 use super::{Error, View};
 use crate::apply::gates::blocks::EXTENDED_MAX;
@@ -13,9 +13,9 @@ use crate::command::GateChange;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::rows::{ActiveBlock, Block, ImageParts};
 use crate::table::blocks::{self, BlockId, kept_manifest, listed, listing_blocks, listing_prefix, parts_of};
-use crate::table::read::ReadState as _;
+use crate::table::read::{ReadState as _, parse_key};
 use crate::table::retention::TimestampRow;
-use crate::table::space::{self, Space};
+use crate::table::space::{self, KeyBuilder, Space};
 
 impl View {
     /// Sorted by digest and import.
@@ -36,6 +36,24 @@ impl View {
     pub fn first_block(&self, digest: &Digest) -> Result<Option<(BlockId, Block)>, Error> {
         let first = self.blocks_from(Some(digest))?.next().transpose()?;
         Ok(first.filter(|((blocked, _), _)| blocked == digest))
+    }
+
+    /// The blocks of a manifest, of the indexes that list it and of the layers, sorted like [`View::blocks`].
+    pub fn blocks_listing(&self, manifest: &Digest, layers: &BTreeSet<Digest>) -> Result<Vec<(BlockId, Block)>, Error> {
+        let mut found = BTreeMap::from_iter(listing_blocks(&self.rows, Space::BlockedDigests, manifest, usize::MAX)?);
+        for layer in layers {
+            found.extend(listing_blocks(&self.rows, Space::BlockedLayers, layer, usize::MAX)?);
+        }
+        Ok(Vec::from_iter(found))
+    }
+
+    /// The digests that have a block of their own and begin like this.
+    pub fn blocked_digests_starting_with(&self, short: &ShortDigest) -> Result<Vec<Digest>, Error> {
+        let prefix = KeyBuilder::new(Space::Blocks).raw(&short.key_prefix()).build();
+        let entries = self.rows.entries_with_prefix(&prefix, None, usize::MAX)?;
+        let mut digests: Vec<Digest> = entries.iter().map(|(key, _)| parse_key(key, 1)).collect::<Result<_, _>>()?;
+        digests.retain(|digest| short.is_start_of(digest));
+        Ok(digests)
     }
 
     pub fn has_blocks(&self) -> Result<bool, Error> {
@@ -120,8 +138,11 @@ impl View {
 
     /// A repository that has the manifest, if only in its trash.
     pub fn repository_keeping(&self, digest: &Digest) -> Result<Option<RepositoryName>, Error> {
+        if let Some(repository) = self.first_keeping(self.repositories_with(digest)?, digest)? {
+            return Ok(Some(repository));
+        }
         let with_trash: Vec<RepositoryName> = self.rows.keys(&space::root(Space::TrashUsage), None, usize::MAX)?;
-        self.first_keeping(self.repositories_with(digest)?.into_iter().chain(with_trash), digest)
+        self.first_keeping(with_trash, digest)
     }
 
     fn first_keeping(

@@ -1,5 +1,7 @@
 //! Reads signers, gates and overrides, and gives verdicts.
 
+use std::collections::BTreeMap;
+
 use domain::{Digest, RepositoryName, Revision};
 use kv::database::Snapshot;
 
@@ -8,11 +10,13 @@ use crate::apply::gates::images::Images;
 use crate::apply::gates::query::{GateQuery, MissingFacts, Verdict};
 use crate::apply::gates::verdict::Examiner;
 use crate::rows::{Gate, GateOverride, GateRow, LastChange, PullNotice, SignatureFact, Signer};
+use crate::table::derived;
+use crate::table::gate_index::GateIndex;
 use crate::table::gates::{self, gate_key, image_key};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::scan;
-use crate::table::space::{self, Space};
+use crate::table::space::{self, KeyBuilder, Space};
 
 /// A platform image that a pull gate serves only until its grace period ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,11 +27,13 @@ pub struct ScheduledRefusal {
     pub remaining_ms: u64,
 }
 
+type OverrideRow = ((RepositoryName, Digest), GateOverride);
+
 impl View {
-    /// Sorted by name.
-    pub fn signers(&self) -> Result<Vec<Signer>, Error> {
-        let names: Vec<String> = self.rows.keys(&space::root(Space::Signers), None, usize::MAX)?;
-        names.iter().filter_map(|name| self.signer(name).transpose()).collect()
+    /// Sorted by name, from the name `first` on. They are read lazily.
+    pub fn signers_from(&self, first: &str) -> Result<impl Iterator<Item = Result<Signer, Error>> + use<'_>, Error> {
+        let rows = self.rows_from::<String, LastChange>(Space::Signers, &named(Space::Signers, first))?;
+        Ok(rows.filter_map(|row| row.and_then(|(name, _)| self.signer(&name)).transpose()))
     }
 
     pub fn signer(&self, name: &str) -> Result<Option<Signer>, Error> {
@@ -41,6 +47,36 @@ impl View {
         Ok(self.rows.all(Space::Gates)?)
     }
 
+    /// Like [`View::gates`], from the id `first` on. They are read lazily.
+    pub fn gates_from(
+        &self,
+        first: &str,
+    ) -> Result<impl Iterator<Item = Result<(String, GateRow), Error>> + use<>, Error> {
+        self.rows_from::<String, GateRow>(Space::Gates, &gate_key(first))
+    }
+
+    /// The gates on a prefix and on its parents, sorted by id.
+    pub fn gates_covering(&self, prefix: &str) -> Result<BTreeMap<String, GateRow>, Error> {
+        Ok(BTreeMap::from_iter(gates::gates_of(&self.rows, prefix)?))
+    }
+
+    /// Like [`View::gates_covering`], with the gates under the prefix.
+    pub fn related_gates(&self, prefix: &str) -> Result<BTreeMap<String, GateRow>, Error> {
+        let mut gates = self.gates_covering(prefix)?;
+        gates.extend(self.rows.nested::<GateRow>(prefix, gate_key)?);
+        Ok(gates)
+    }
+
+    /// The ids of the gates that name a signer, sorted.
+    pub fn gates_naming(&self, signer: &str) -> Result<Vec<String>, Error> {
+        Ok(derived::read::<GateIndex>(&self.rows)?.naming(signer))
+    }
+
+    /// True if any gate checks pulls, and does not only observe.
+    pub fn has_enforcing_pull_gate(&self) -> Result<bool, Error> {
+        Ok(derived::read::<GateIndex>(&self.rows)?.refuses_pulls())
+    }
+
     /// See [`Gate::id`].
     pub fn gate(&self, id: &str) -> Result<Option<GateRow>, Error> {
         Ok(self.rows.row(&gate_key(id))?)
@@ -51,12 +87,19 @@ impl View {
         Ok(gates::gates_of(&self.rows, repository.as_str())?)
     }
 
-    /// Those that have not expired, sorted by repository and digest.
-    pub fn gate_overrides(&self) -> Result<Vec<(RepositoryName, Digest, GateOverride)>, Error> {
+    /// Those that have not expired, sorted by repository and digest, from the image `first` on. They are read lazily.
+    pub fn gate_overrides_from(
+        &self,
+        (repository, digest): (&str, Option<&Digest>),
+    ) -> Result<impl Iterator<Item = Result<OverrideRow, Error>> + use<>, Error> {
         let now_ms = gates::cluster_time_ms(&self.rows)?;
-        let rows = self.rows.all::<(RepositoryName, Digest), GateOverride>(Space::GateOverrides)?;
-        let active = rows.into_iter().filter(|(_, row)| now_ms < row.expires_ms);
-        Ok(active.map(|((repository, digest), row)| (repository, digest, row)).collect())
+        let name = KeyBuilder::new(Space::GateOverrides).raw(repository.as_bytes());
+        let first = match digest {
+            Some(digest) => name.raw(&[0]).digest(digest).build(),
+            None => name.build(),
+        };
+        let rows = self.rows_from::<(RepositoryName, Digest), GateOverride>(Space::GateOverrides, &first)?;
+        Ok(rows.filter(move |row| !matches!(row, Ok((_, row)) if row.expires_ms <= now_ms)))
     }
 
     /// Up to `limit` images in a grace period, sorted by its end.

@@ -76,8 +76,7 @@ fn find_matches(context: &Context, repository: &str, short: &ShortDigest) -> Res
         }
     }
     if context.may(Operation::ListBlocks) {
-        let blocked = view.blocks()?.into_iter().map(|((digest, _), _)| digest);
-        for digest in blocked.filter(|digest| short.is_start_of(digest)) {
+        for digest in view.blocked_digests_starting_with(short)? {
             matches.entry(digest).or_default();
         }
     }

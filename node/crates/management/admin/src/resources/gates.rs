@@ -3,6 +3,7 @@
 pub mod overrides;
 
 use boxed::boxed;
+use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
@@ -122,9 +123,9 @@ fn describe(context: &Context, id: &str, row: GateRow) -> Result<Gate, Error> {
 #[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Gate>, Error> {
     let scan = move |context: &Context| {
-        let mut gates = context.view().gates()?;
-        gates.retain(|(prefix, _)| settings::is_visible(context.visibility(), prefix));
-        let page = input.page(gates, |(prefix, _)| settings::cursor(prefix));
+        let gates = settings::following(context.view(), input.start())?;
+        let visible = gates.filter_ok(|(id, _)| settings::is_visible(context.visibility(), id));
+        let page = visible.process_results(|all| input.page(all, |(id, _)| settings::cursor(id)))?;
         page.try_map(|(id, row)| describe(context, &id, row))
     };
     context.blocking(scan).await

@@ -2,10 +2,11 @@
 
 use boxed::boxed;
 use health::wire::non_empty;
+use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
-use state::rows::{self, GateRow};
+use state::rows;
 
 use crate::supply_chain::signers;
 use crate::syntax::NAME;
@@ -79,9 +80,9 @@ fn describe(context: &Context, signer: types::Signer) -> Result<Signer, Error> {
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Signer>, Error> {
     context.authorize(Operation::ListSigners)?;
     let scan = move |context: &Context| {
-        let gates = context.view().gates()?;
-        let page = input.page(context.view().signers()?, |signer| signer.name.clone());
-        page.try_map(|signer| describe(context, signers::describe(signer, &gates, false)))
+        let view = context.view();
+        let page = view.signers_from(input.start())?.process_results(|all| input.page(all, |it| it.name.clone()))?;
+        page.try_map(|signer| describe(context, signers::describe(view, signer, false)?))
     };
     context.blocking(scan).await
 }
@@ -90,8 +91,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Signer>, Err
 pub async fn get(context: &Context, SignerName { signer }: SignerName) -> Result<Signer, Error> {
     context.authorize(Operation::ListSigners)?;
     let stored = find(context, &signer)?;
-    let gates: Vec<(String, GateRow)> = context.blocking(|context| Ok(context.view().gates()?)).await?;
-    describe(context, signers::describe(stored, &gates, true))
+    context.blocking(move |context| describe(context, signers::describe(context.view(), stored, true)?)).await
 }
 
 #[boxed]

@@ -18,19 +18,19 @@ pub(super) fn takes_access_away(command: &Command, before: &View) -> Result<bool
         Command::Team(change) => is_team_revocation(change, &before.access()?),
         Command::Gate(GateChange::SetBlock { reason, .. }) => reason.is_some(),
         Command::Gate(GateChange::SetGate { gate, .. }) => gate.as_ref().is_some_and(refuses_pulls),
-        Command::Gate(GateChange::SetSigner { name, .. }) => before.signer(name)?.is_some() && has_pull_gate(before)?,
-        Command::Gate(GateChange::RemoveOverride { .. }) => has_pull_gate(before)?,
-        Command::Scan(ScanChange::SetExceptions { remove, .. }) => !remove.is_empty() && has_pull_gate(before)?,
+        Command::Gate(GateChange::SetSigner { name, .. }) => {
+            before.signer(name)?.is_some() && before.has_enforcing_pull_gate()?
+        }
+        Command::Gate(GateChange::RemoveOverride { .. }) => before.has_enforcing_pull_gate()?,
+        Command::Scan(ScanChange::SetExceptions { remove, .. }) => {
+            !remove.is_empty() && before.has_enforcing_pull_gate()?
+        }
         _ => false,
     })
 }
 
 fn refuses_pulls(gate: &Gate) -> bool {
     gate.pulls && !gate.observe
-}
-
-fn has_pull_gate(view: &View) -> Result<bool, Error> {
-    Ok(view.gates()?.iter().any(|(_, row)| refuses_pulls(&row.gate)))
 }
 
 fn is_auth_revocation(change: &AuthChange, access: &AccessControl) -> bool {

@@ -5,6 +5,7 @@ use consensus::ReadConsistency;
 use domain::Algorithm;
 use domain::actor::{self, Actor};
 use domain::role::is_operator_name;
+use itertools::Itertools as _;
 use signatures::SignerError;
 use state::command::{Command, GateChange};
 use state::rows::{self, Gate, GateRow, LastChange};
@@ -51,14 +52,12 @@ pub(crate) fn author(change: &LastChange) -> String {
     actor::label(author.name, author.type_name())
 }
 
-/// `gates` are all gates of the cluster.
-pub fn describe(signer: rows::Signer, gates: &[(String, GateRow)], with_trust: bool) -> Signer {
+pub fn describe(view: &View, signer: rows::Signer, with_trust: bool) -> Result<Signer, Error> {
     let rows::Signer { name, trust, changed } = signer;
     let fingerprint = fingerprint(&trust);
     let trust = to_message(trust);
-    let naming = gates.iter().filter(|(_, row)| row.gate.signed_by.contains(&name));
-    let gates = naming.map(|(id, _)| Gate::prefix_of(id).to_owned()).collect();
-    Signer {
+    let gates = view.gates_naming(&name)?.iter().map(|id| Gate::prefix_of(id).to_owned()).collect();
+    Ok(Signer {
         name,
         fingerprint,
         issuer: trust.issuer.clone(),
@@ -68,16 +67,18 @@ pub fn describe(signer: rows::Signer, gates: &[(String, GateRow)], with_trust: b
         changed_by: author(&changed),
         changed_at_ms: changed.at_ms,
         trust: with_trust.then_some(trust),
-    }
+    })
 }
 
 #[boxed]
 pub async fn list(services: &Services, request: ListSignersRequest) -> Result<ListSignersResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     let read = move || -> Result<ListSignersResponse, Error> {
-        let gates = view.gates()?;
-        let (page, next) = page_after(view.signers()?, &request.after, request.limit, |signer| signer.name.clone())?;
-        let items = page.into_iter().map(|signer| describe(signer, &gates, request.with_trust)).collect();
+        let cursor = |signer: &rows::Signer| signer.name.clone();
+        let signers = view.signers_from(&request.after)?;
+        let (page, next) = signers.process_results(|all| page_after(all, &request.after, request.limit, cursor))??;
+        let items =
+            page.into_iter().map(|signer| describe(&view, signer, request.with_trust)).collect::<Result<_, _>>()?;
         Ok(ListSignersResponse { items, next })
     };
     runtime::spawn_blocking(read).await?
@@ -153,10 +154,10 @@ impl Mutation<SetSignerResponse> for SetSignerRequest {
 
 /// What the removal or replacement of a signer does to each gate that names it.
 fn effects(view: &View, name: &str, is_removed: bool) -> Result<Vec<String>, Error> {
-    let mut gates = view.gates()?;
-    gates.retain(|(_, row)| row.gate.signed_by.iter().any(|signer| signer == name));
+    let gates = view.gates_naming(name)?;
     let mut warnings = Vec::new();
-    for (prefix, GateRow { gate, .. }) in gates.iter().take(GATES_LISTED_MAX) {
+    for id in gates.iter().take(GATES_LISTED_MAX) {
+        let Some(GateRow { gate, .. }) = view.gate(id)? else { continue };
         let mut has_other_signer = false;
         for other in gate.signed_by.iter().filter(|other| *other != name) {
             has_other_signer = has_other_signer || view.signer(other)?.is_some();
@@ -166,7 +167,7 @@ fn effects(view: &View, name: &str, is_removed: bool) -> Result<Vec<String>, Err
             (true, true) => format!("the images that only `{name}` has signed"),
             (false, _) => format!("the images that only `{name}` has signed, unless they verify with its new settings"),
         };
-        warnings.push(format!("the {} {} of {images}", Gate::label(prefix), describe_refusals(gate)));
+        warnings.push(format!("the {} {} of {images}", Gate::label(id), describe_refusals(&gate)));
     }
     if gates.len() > GATES_LISTED_MAX {
         warnings.push(format!("{} more gates name `{name}`", gates.len() - GATES_LISTED_MAX));

@@ -98,10 +98,10 @@ impl ApplyContext<'_> {
         match after {
             Some(block) if import.is_empty() => block.since_ms = at_ms,
             None if before.is_some() => {
-                let lifted: Vec<(Digest, TimestampRow)> = self.state.all(Space::LiftedBlocks)?;
-                let oldest = lifted.iter().min_by_key(|(_, TimestampRow(at_ms))| *at_ms);
-                if let Some((oldest, _)) = oldest.filter(|_| lifted.len() >= Block::COUNT_MAX) {
-                    self.state.delete(lifted_key(oldest))?;
+                if self.state.count_rows(Space::LiftedBlocks)? >= Block::COUNT_MAX {
+                    let lifted: Vec<(Digest, TimestampRow)> = self.state.all(Space::LiftedBlocks)?;
+                    let oldest = lifted.iter().min_by_key(|(_, TimestampRow(at_ms))| *at_ms);
+                    oldest.map_or(Ok(()), |(oldest, _)| self.state.delete(lifted_key(oldest)))?;
                 }
                 self.state.put(lifted_key(digest), &TimestampRow(at_ms))?;
             }

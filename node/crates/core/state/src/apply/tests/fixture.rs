@@ -260,6 +260,15 @@ impl Fixture {
         View::new(self.database.read().unwrap(), Revision(self.index), Freshness::Local)
     }
 
+    /// Whether a team owns the setting with this prefix, kind and name.
+    pub(crate) fn is_of_team(&self, setting: &[String; 3]) -> bool {
+        let view = self.view();
+        let mut owners = view.setting_owners(&setting[0], setting.each_ref().map(String::as_str)).unwrap();
+        let (first, is_team) = owners.next().unwrap().unwrap();
+        assert_eq!(&first, setting);
+        is_team
+    }
+
     pub(crate) fn tick(&mut self, elapsed_ms: u64) -> Outcome {
         self.run(Command::Tick { elapsed_ms, hash_index: Revision(0), hash: [0; 32] })
     }

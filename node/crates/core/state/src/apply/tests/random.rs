@@ -15,6 +15,7 @@ use crate::command::{Command, Proposal};
 use crate::outcome::{Outcome, Refusal};
 use crate::table::access_control::{self, ReadAccess as _};
 use crate::table::derived::{self, DerivedIndex as _};
+use crate::table::gate_index::GateIndex;
 use crate::table::zones::Zones;
 use crate::table::{Batch, TABLE, row_counts};
 use crate::view::invariants;
@@ -61,7 +62,7 @@ fn write_log(
         // The recorded log must hold what was applied.
         assert_eq!(decode_proposal(encode_proposal(&proposal)).as_ref(), Ok(&proposal));
         let response = fixture.propose(&proposal);
-        if matches!(proposal.command, Command::Auth(_) | Command::Team(_)) {
+        if matches!(proposal.command, Command::Auth(_) | Command::Team(_) | Command::Gate(_)) {
             assert_indexes_equal_rebuild(&fixture.database);
         }
         log.push((proposal, response));
@@ -77,6 +78,7 @@ fn assert_indexes_equal_rebuild(database: &Database) {
     let rows = database.read().unwrap();
     assert_eq!(*rows.access().unwrap(), access_control::load(&rows).unwrap());
     assert_eq!(*derived::read::<Zones>(&rows).unwrap(), Zones::load(&rows).unwrap());
+    assert_eq!(*derived::read::<GateIndex>(&rows).unwrap(), GateIndex::load(&rows).unwrap());
     row_counts::check_invariants(&rows);
 }
 

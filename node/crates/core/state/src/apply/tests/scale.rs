@@ -10,11 +10,12 @@ use kv::database::{CommitMode, Database};
 use super::access::{grant, password_user, robot, run_as};
 use super::backfill::{numbered_digest, record};
 use super::fixture::{Fixture, digest, policy, put, repo, tag};
+use super::gates::{set_gate, set_signer};
 use super::teams::{group, remove};
 use crate::command::{
     AuthChange, Command, IdentityChange, ManifestChild, PutManifest, ReplicaRef, SetPolicy, TeamChange, TrashChange,
 };
-use crate::rows::{Placement, Retention, TeamPolicy, TrashAction};
+use crate::rows::{Gate, Placement, Retention, TeamPolicy, TrashAction};
 use crate::view::{Freshness, RetentionScan, View};
 use crate::{Outcome, Resource};
 
@@ -319,6 +320,30 @@ fn rows_read_to_move_image(parts: u32) -> [usize; 2] {
 
 #[test]
 fn moving_an_image_reads_rows_in_proportion_to_its_parts() {
-    let [few, many] = [100, 400].map(rows_read_to_move_image);
+    let [few, many] = [60, 240].map(rows_read_to_move_image);
     assert!(many[0] < 5 * few[0] && many[1] < 5 * few[1], "{few:?} rows grew to {many:?}");
+}
+
+#[test]
+fn gates_signers_and_owners_are_read_without_the_others() {
+    let [few, many] = [20, 120].map(|others| {
+        let mut fixture = Fixture::one_region();
+        for name in (0..others).map(|number| format!("x{number}")).chain(["ci".to_owned()]) {
+            fixture.run_ok(set_signer(&name, Some("key")));
+            fixture.run_ok(set_gate(&name, Gate { signed_by: vec![name.clone()], pulls: true, ..Gate::default() }));
+        }
+        fixture.database.flush().commit(CommitMode::Visible).unwrap();
+        let counter = Counter::new(&fixture);
+        fixture.database = counter.database.clone();
+        fixture.run_ok(set_signer("ci", Some("another key")));
+        let view = fixture.view();
+        assert!(view.gate("ci").unwrap().unwrap().pass_due.is_some() && view.has_enforcing_pull_gate().unwrap());
+        assert_eq!(view.gates_naming("ci").unwrap(), ["ci"]);
+        assert_eq!(Vec::from_iter(view.related_gates("ci/app").unwrap().into_keys()), ["ci"]);
+        assert_eq!(view.gates_from("d").unwrap().next().unwrap().unwrap().0, "x0");
+        assert_eq!(view.signers_from("d").unwrap().next().unwrap().unwrap().name, "x0");
+        assert_eq!(view.setting_owners("", ["d", "", ""]).unwrap().next().unwrap().unwrap().0[0], "x0");
+        counter.take()
+    });
+    assert!(many < few + 50, "{few} rows grew to {many}; a single scan would add 100");
 }

@@ -180,7 +180,7 @@ fn last_change_or_deletion_decides_who_manages_a_setting() {
         ("gate", "team", gate(Some(denying.clone())), gate(None)),
     ] {
         let key = ["team", kind, name].map(str::to_owned);
-        let is_team = |fixture: &Fixture| fixture.view().setting_owners("team").unwrap()[&key];
+        let is_team = |fixture: &Fixture| fixture.is_of_team(&key);
         fixture.run_ok(create.clone());
         assert_eq!(run_as(&mut fixture, "lead", create), Outcome::Done);
         assert!(!is_team(&fixture), "{kind} was not changed");

@@ -1,6 +1,7 @@
 //! Overrides of gates. Callers without a role see one only in the verdict on its image.
 
 use boxed::boxed;
+use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::rows;
@@ -33,7 +34,13 @@ pub struct PutOverride {
 #[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<GateOverride>, Error> {
     context.authorize(Operation::ListGateOverrides)?;
-    context.blocking(move |context| Ok(input.page(overrides::under(context.view(), "")?, overrides::cursor))).await
+    let scan = move |context: &Context| {
+        // The cursors do not sort like the overrides, so they must not be compared.
+        let listing = Listing { after: None, ..input.clone() };
+        let following = overrides::following(context.view(), "", input.start())?;
+        Ok(following.process_results(|all| listing.page(all, overrides::cursor))?)
+    };
+    context.blocking(scan).await
 }
 
 #[boxed]

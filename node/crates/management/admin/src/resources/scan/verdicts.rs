@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 use domain::{Digest, RepositoryName};
-use state::access::covers;
-use state::rows::{Gate, GateRow};
+use state::rows::GateRow;
 use state::view::GateExemption;
 
 use crate::{Context, Error, Operation};
@@ -33,11 +32,10 @@ pub async fn explain(
     Ok(Some(explanation))
 }
 
-/// The gates on a namespace, on its parents and under it, sorted by [`Gate::id`].
+/// The gates on a namespace, on its parents and under it, sorted by their id.
 #[boxed]
 pub async fn gates_in(context: &Context, namespace: &str) -> Result<Vec<(String, GateRow)>, Error> {
     context.authorize_namespace(namespace, Operation::ShowAccess)?;
-    let mut gates = context.blocking(|context| Ok(context.view().gates()?)).await?;
-    gates.retain(|(id, _)| covers(Gate::prefix_of(id), namespace) || covers(namespace, Gate::prefix_of(id)));
-    Ok(gates)
+    let namespace = namespace.to_owned();
+    context.blocking(move |context| Ok(Vec::from_iter(context.view().related_gates(&namespace)?))).await
 }

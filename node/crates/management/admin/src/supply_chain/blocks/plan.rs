@@ -148,25 +148,20 @@ fn find_removable(view: &View, blocks: &[(BlockId, Block)], digest: Digest) -> R
     Ok(None)
 }
 
-/// Says which of `blocks` refuses the target.
-fn describe_other(view: &View, blocks: &[(BlockId, Block)], target: &Target) -> Result<Option<String>, Error> {
-    let mut layers = BTreeSet::from([target.digest]);
-    layers.extend(view.all_parts(&target.digest)?.into_iter().flat_map(|parts| parts.blobs));
-    let lists = |((blocked, _), block): &&(BlockId, Block)| {
-        *blocked == target.digest
-            || block.parts.contains(&target.digest)
-            || block.layers.iter().any(|layer| layers.contains(layer))
-    };
-    Ok(blocks.iter().find(lists).map(|((blocked, import), _)| match import.as_str() {
+/// Names the first of the blocks that refuse the target.
+fn describe_other(blocks: &[(BlockId, Block)]) -> Option<String> {
+    blocks.first().map(|((blocked, import), _)| match import.as_str() {
         "" => format!("the block of {blocked} refuses it"),
         _ => format!("the source of the import `{import}` has blocked {blocked}"),
-    }))
+    })
 }
 
 pub(super) fn remove(view: &View, target: Target) -> Result<Plan<SetBlockResponse>, Error> {
-    let mut blocks = view.blocks()?;
+    let mut own_layers = BTreeSet::from([target.digest]);
+    own_layers.extend(view.all_parts(&target.digest)?.into_iter().flat_map(|parts| parts.blobs));
+    let mut blocks = view.blocks_listing(&target.digest, &own_layers)?;
     let removed = find_removable(view, &blocks, target.digest)?.map(|position| blocks.remove(position));
-    let other = describe_other(view, &blocks, &target)?;
+    let other = describe_other(&blocks);
     let Some(((digest, import), block)) = removed else {
         let message = format!("{} has no block of its own", target.digest);
         return Err(match other {

@@ -4,8 +4,10 @@ use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::units::exact_duration;
 use domain::{Digest, RepositoryName};
+use itertools::Itertools as _;
 use state::access::covers;
 use state::command::{Command, GateChange};
+use state::view::Error as StateError;
 use state::{Resource, View, rows};
 
 use crate::images::inventory::parse_prefix;
@@ -45,22 +47,30 @@ pub fn cursor(item: &GateOverride) -> String {
     format!("{}@{}", item.repository, item.digest)
 }
 
-/// The overrides under a prefix that have not expired, sorted by [`cursor`]. This is a scan, so use `spawn_blocking`.
-pub fn under(view: &View, prefix: &str) -> Result<Vec<GateOverride>, Error> {
+/// The overrides under a prefix that have not expired and follow the [`cursor`] `after`, sorted by repository and
+/// digest. They are read lazily, so use `spawn_blocking`.
+pub(crate) fn following<'a>(
+    view: &View,
+    prefix: &'a str,
+    after: &'a str,
+) -> Result<impl Iterator<Item = Result<GateOverride, StateError>> + use<'a>, Error> {
     let now_ms = view.cluster_time_ms()?;
-    let mut stored = view.gate_overrides()?;
-    stored.retain(|(repository, ..)| covers(prefix, repository.as_str()));
-    let mut items = Vec::from_iter(stored.iter().map(|(name, digest, row)| describe(name, digest, row, now_ms)));
-    items.sort_by_cached_key(cursor);
-    Ok(items)
+    let (repository, digest) = after.split_once('@').unwrap_or((after, ""));
+    let digest = Digest::parse(digest).ok();
+    let stored = view.gate_overrides_from((repository, digest.as_ref()).max((prefix, None)))?;
+    let items = stored.map_ok(move |((name, digest), row)| describe(&name, &digest, &row, now_ms));
+    let nearby = items.take_while(move |item| !matches!(item, Ok(item) if !item.repository.starts_with(prefix)));
+    Ok(nearby.filter_ok(move |item| covers(prefix, &item.repository) && cursor(item) != after))
 }
 
 #[boxed]
 pub async fn list(services: &Services, request: ListGateOverridesRequest) -> Result<ListGateOverridesResponse, Error> {
     let prefix = parse_prefix(&request.prefix)?;
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    let all = runtime::spawn_blocking(move || under(&view, &prefix)).await??;
-    let (items, next) = page_after(all, &request.after, request.limit, cursor)?;
+    let read = move || {
+        following(&view, &prefix, &request.after)?.process_results(|all| page_after(all, "", request.limit, cursor))?
+    };
+    let (items, next) = runtime::spawn_blocking(read).await??;
     Ok(ListGateOverridesResponse { items, next })
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use boxed::boxed;
+use itertools::Itertools as _;
 use policy::describe_prefix;
 use policy::gates::{normalize_gate, parse_deny};
 use runtime::clock;
@@ -77,15 +78,27 @@ pub fn cursor(prefix: &str) -> String {
     format!("/{prefix}")
 }
 
+/// The gates from about the cursor `after` on.
+pub(crate) fn following(
+    view: &View,
+    after: &str,
+) -> Result<impl Iterator<Item = Result<(String, GateRow), state::view::Error>> + use<>, Error> {
+    Ok(view.gates_from(after.strip_prefix('/').unwrap_or_default())?)
+}
+
 #[boxed]
 pub async fn list(context: &Context, request: ListGatesRequest) -> Result<ListGatesResponse, Error> {
     let scope = Visibility::under(&[parse_prefix(&request.prefix)?].into());
     let read = move |context: &Context| {
         let view = context.view();
-        let mut gates = view.gates()?;
-        gates.retain(|(prefix, _)| is_visible(&scope, prefix) && is_visible(context.visibility(), prefix));
-        gates.retain(|(id, _)| request.with_teams || !rows::Gate::is_team(id));
-        let (page, next) = page_after(gates, &request.after, request.limit, |(prefix, _)| cursor(prefix))?;
+        let is_listed = |(id, _): &(String, GateRow)| {
+            is_visible(&scope, id)
+                && is_visible(context.visibility(), id)
+                && (request.with_teams || !rows::Gate::is_team(id))
+        };
+        let gates = following(view, &request.after)?.filter_ok(is_listed);
+        let (page, next) =
+            gates.process_results(|all| page_after(all, &request.after, request.limit, |(id, _)| cursor(id)))??;
         let items = page.into_iter().map(|(prefix, row)| describe(view, &prefix, row)).collect::<Result<_, _>>()?;
         Ok(ListGatesResponse { items, next })
     };
@@ -154,8 +167,8 @@ impl Mutation<SetGateResponse> for SetGateRequest {
 
 /// The other gates that cover the prefix of the gate `id`, each with a phrase that names it.
 fn covering_gates(view: &View, id: &str) -> Result<Vec<(String, GateRow)>, Error> {
-    let mut gates = view.gates()?;
-    gates.retain(|(other, _)| other != id && covers(rows::Gate::prefix_of(other), rows::Gate::prefix_of(id)));
+    let mut gates = view.gates_covering(rows::Gate::prefix_of(id))?;
+    gates.remove(id);
     let name = |other: &str| {
         let kind = if rows::Gate::is_team(other) { "the team gate" } else { "the operators' gate" };
         format!("{kind} for {}", describe_prefix(rows::Gate::prefix_of(other)))

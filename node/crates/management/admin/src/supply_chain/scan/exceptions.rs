@@ -2,7 +2,7 @@
 
 mod vex;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use domain::Digest;
@@ -179,13 +179,14 @@ fn with_commands(mut plan: Plan, mut set: Vec<NewException>, mut remove: Vec<Exc
 
 /// Names the findings that a gate stops refusing. Elsewhere, an exception changes only the reports.
 fn passing_gates(view: &View, set: &[NewException]) -> Result<Option<String>, Error> {
-    let mut gates = view.gates()?;
-    gates.retain(|(_, row)| row.gate.deny.is_some() && !row.gate.observe);
-    let is_guarded = |scope: &str| {
-        gates.iter().map(|(id, _)| rows::Gate::prefix_of(id)).any(|gate| covers(gate, scope) || covers(scope, gate))
-    };
-    let guarded = set.iter().filter(|new| is_guarded(&new.key.prefix));
-    let names = Vec::from_iter(guarded.map(|new| phrase(&describe_key(&new.key))));
+    let mut guarded = BTreeSet::new();
+    for scope in BTreeSet::from_iter(set.iter().map(|new| new.key.prefix.as_str())) {
+        if view.related_gates(scope)?.values().any(|row| row.gate.deny.is_some() && !row.gate.observe) {
+            guarded.insert(scope);
+        }
+    }
+    let passing = set.iter().filter(|new| guarded.contains(new.key.prefix.as_str()));
+    let names = Vec::from_iter(passing.map(|new| phrase(&describe_key(&new.key))));
     Ok((!names.is_empty()).then(|| format!("gates stop refusing {}", name_some(&names, WARNINGS_MAX))))
 }
 

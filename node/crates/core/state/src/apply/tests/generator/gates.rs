@@ -28,8 +28,8 @@ impl CommandGenerator {
                 let ttl_ms = self.rng.below(600_000) as u64;
                 GateChange::SetOverride { repository, digest, reason: "outage".to_owned(), ttl_ms }
             }
-            8 => match view.gate_overrides().unwrap().pop() {
-                Some((repository, digest, _)) => GateChange::RemoveOverride { repository, digest },
+            8 => match view.gate_overrides_from(("", None)).unwrap().last().map(Result::unwrap) {
+                Some(((repository, digest), _)) => GateChange::RemoveOverride { repository, digest },
                 None => GateChange::RemoveOverride { repository, digest },
             },
             9 => GateChange::FinishPass { prefix, seen, is_settled: self.rng.one_in(3) },

@@ -128,7 +128,7 @@ fn operators_own_the_deletion_of_a_grant_that_another_team_gave() {
     fixture.run_ok(grant("base", "dev", "admin", &[]));
     assert!(!is_denied(&run_as(&mut fixture, "dev", grant("base", "pay/ci", "pull,push", &[]))));
     let key = ["base", "grant", "pay/ci"].map(str::to_owned);
-    let is_of_team = |fixture: &Fixture| fixture.view().setting_owners("base").unwrap()[&key];
+    let is_of_team = |fixture: &Fixture| fixture.is_of_team(&key);
     assert!(is_of_team(&fixture));
     remove_completely(&mut fixture, "pay");
     assert!(!is_of_team(&fixture));
