@@ -30,6 +30,7 @@ mod manifests;
 mod mirror_clients;
 mod namespaces;
 mod orphans;
+mod paging;
 mod pulls;
 mod refused_pushes;
 mod remotes;

@@ -1,11 +1,13 @@
 //! Deletions under default settings, and the removal of a leaked secret under each kind of policy.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use http::Method;
 use serde_json::Value::Null;
 use serde_json::json;
 use tests::api::Api;
 use tests::client::HttpRequest;
-use tests::image::Image;
+use tests::image::{Image, Manifest};
 
 use crate::fixture::Fixture;
 
@@ -124,6 +126,55 @@ async fn deleting_and_purging_removes_a_secret_under_every_policy() {
         lead.call(200, &format!("POST /trash/{name}/purge"), json!({ "reference": "leak" })).await;
         let error = lead.0.put_manifest(&repository, "again", &image.manifest).await.err();
         assert!(format!("{error:?}").contains("MANIFEST_BLOB_UNKNOWN"), "{policy}: {error:?}");
+    }
+    fixture.stop().await;
+}
+
+/// Pushes `app:v1`, an index of twelve images with the same hundred layers. Returns their paths.
+async fn push_large_image(api: &Api) -> Vec<String> {
+    let image = Image::new(1, &[8; 100]);
+    api.0.push_image("app", &image.manifest.digest, &image).await.unwrap();
+    let mut parts = Vec::new();
+    for number in 0..12 {
+        let mut body: serde_json::Value = serde_json::from_slice(&image.manifest.body).unwrap();
+        body["annotations"] = json!({ "number": number.to_string() });
+        let part = Manifest::new(image.manifest.media_type, body.to_string().into());
+        api.0.put_manifest("app", &part.digest, &part).await.unwrap();
+        parts.push(part);
+    }
+    api.0.put_manifest("app", "v1", &Manifest::index(&Vec::from_iter(&parts))).await.unwrap();
+    parts.iter().map(|part| format!("/v2/app/manifests/{}", part.digest)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_image_is_deleted_and_restored_in_several_entries_but_never_seen_in_part() {
+    let fixture = Fixture::start().await;
+    let api = &fixture.operator;
+    let parts = push_large_image(api).await;
+    for (line, body, expected) in [
+        ("DELETE /repositories/app/images/v1", Null, 404),
+        ("POST /trash/app/restore", json!({ "reference": "v1" }), 200),
+    ] {
+        let is_done = AtomicBool::new(false);
+        let change = async {
+            let result = api.call(200, line, body).await["result"].take();
+            is_done.store(true, Ordering::Relaxed);
+            result
+        };
+        let watch = async {
+            let mut seen = Vec::new();
+            let mut is_last = false;
+            while !is_last {
+                is_last = is_done.load(Ordering::Relaxed);
+                for path in parts.iter().map(String::as_str).chain(["/v2/app/manifests/v1"]) {
+                    seen.push(status(api, Method::HEAD, path).await == expected);
+                }
+            }
+            seen
+        };
+        let (result, seen) = tokio::join!(change, watch);
+        assert_eq!([&result["state"], &result["manifests"], &result["tags"]], [&json!("done"), &json!(13), &json!(1)]);
+        assert!(seen.is_sorted() && seen.ends_with(&[true; 13]), "{line}: {seen:?}");
     }
     fixture.stop().await;
 }
