@@ -31,6 +31,7 @@ mod refusals;
 mod regions;
 mod remote;
 mod replicas;
+mod restore_outlook;
 mod retention;
 mod scan;
 mod sites;

@@ -112,7 +112,7 @@ impl RetentionEvaluator {
         &self.rules.retention
     }
 
-    pub(super) fn is_recent_push(&self, pushed: Revision) -> bool {
+    pub(crate) fn is_recent_push(&self, pushed: Revision) -> bool {
         pushed > self.tag_cutoff
     }
 

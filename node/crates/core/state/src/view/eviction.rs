@@ -254,7 +254,7 @@ impl View {
     }
 
     /// False if a plan would be empty. This reads far fewer rows than a plan, and keeps none of them in memory.
-    fn may_exceed_limits<'a>(
+    pub(super) fn may_exceed_limits<'a>(
         &self,
         repositories: impl Iterator<Item = &'a RepositoryName>,
         size_bytes: Option<u64>,

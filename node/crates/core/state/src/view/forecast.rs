@@ -68,6 +68,8 @@ pub struct DeletionForecast {
     pub items: Vec<ForecastItem>,
     /// False if the forecast stopped at a limit.
     pub is_complete: bool,
+    /// True if it did not stop before it had found everything that the next run deletes.
+    pub has_all_due: bool,
 }
 
 /// The state as it would be after some commands.
@@ -131,12 +133,13 @@ impl View {
         let widest = rules.iter().map(|rule| rule.prefix.as_str()).chain([prefix]).min_by_key(|prefix| prefix.len());
         let names = self.repositories_at(widest.unwrap_or(prefix))?;
         if names.is_empty() {
-            return Ok(DeletionForecast { items: Vec::new(), is_complete: true });
+            return Ok(DeletionForecast { items: Vec::new(), is_complete: true, has_all_due: true });
         }
         let repositories = expiring_repositories(self, prefix, names)?;
         let mut forecaster =
             Forecaster { rows_max: ROWS_MAX, should_continue, ..Forecaster::over(self, repositories, rules, limit) };
         forecaster.run_rules()?;
+        let has_all_due = forecaster.is_complete();
         forecaster.is_due = false;
         for _ in 0..PERIODS_MAX {
             let changes_before = forecaster.changes;
@@ -146,7 +149,9 @@ impl View {
                 break;
             }
         }
-        Ok(forecaster.finish())
+        let is_complete = forecaster.is_complete();
+        forecaster.items.truncate(limit);
+        Ok(DeletionForecast { items: forecaster.items, is_complete, has_all_due })
     }
 
     /// The bytes that each item frees, as a quota counts them. A shared layer goes with the last of its manifests.
@@ -321,10 +326,8 @@ impl Forecaster<'_> {
         self.items.len() > self.limit || self.changes > CHANGES_MAX || !(self.should_continue)()
     }
 
-    fn finish(mut self) -> DeletionForecast {
-        let is_complete = !self.is_full() && !self.is_partial;
-        self.items.truncate(self.limit);
-        DeletionForecast { items: self.items, is_complete }
+    fn is_complete(&self) -> bool {
+        !self.is_full() && !self.is_partial
     }
 
     /// Runs retention and then eviction, as the leader does, until neither deletes anything.

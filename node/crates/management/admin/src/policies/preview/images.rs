@@ -32,7 +32,9 @@ pub(super) fn add_deletions(
         return Ok(());
     }
     let forecast = after.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?;
-    findings.is_complete &= forecast.is_complete;
+    if !forecast.is_complete {
+        findings.mark_incomplete(forecast.has_all_due);
+    }
     let mut deletions = Vec::new();
     let mut rules = HashMap::new();
     for (item, freed) in forecast.items.iter().zip(after.freed_bytes(&forecast.items)?) {
@@ -49,7 +51,9 @@ pub(super) fn add_deletions(
     }
     if !deletions.iter().all(|(is_new, ..)| *is_new) {
         let earlier = before.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?.items.into_iter();
-        findings.is_complete &= findings.has_time();
+        if !findings.has_time() {
+            findings.mark_incomplete(forecast.has_all_due);
+        }
         let earlier: HashSet<_> = earlier.map(|item| describe(after, &item)).collect::<Result<_, _>>()?;
         deletions.retain(|(is_new, deletion, _)| *is_new || !earlier.contains(deletion));
     }
@@ -70,7 +74,9 @@ pub(super) fn add_deletions(
     // Prefixes that share a size limit have overlapping forecasts.
     findings.deletions = findings.deletions.drain(..).chain(deletions).unique().collect();
     findings.deletions.sort_by_key(|deletion| (!deletion.due, deletion.tag.is_empty()));
-    findings.is_complete &= findings.deletions.len() <= ITEMS_MAX;
+    if let Some(is_due) = findings.deletions.get(ITEMS_MAX).map(|first_omitted| first_omitted.due) {
+        findings.mark_incomplete(!is_due);
+    }
     findings.deletions.truncate(ITEMS_MAX);
     uses::add_unseen(findings, after)
 }

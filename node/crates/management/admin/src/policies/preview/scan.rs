@@ -40,6 +40,8 @@ pub(super) struct Findings {
     /// The regions that changed placements list.
     pub(super) targets: BTreeSet<String>,
     pub(super) is_complete: bool,
+    /// The preview stopped after it had found everything that needs consent.
+    pub(super) lacks_later_deletions: bool,
     deadline: Option<Instant>,
 }
 
@@ -67,6 +69,15 @@ impl Findings {
 
     pub(super) fn freed_bytes(&self, is_due: bool) -> u64 {
         self.freed.iter().filter(|(deletion, _)| deletion.due == is_due).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Records that deletions are missing.
+    pub(super) fn mark_incomplete(&mut self, has_all_due: bool) {
+        if has_all_due && self.adds_images {
+            self.lacks_later_deletions = true;
+        } else {
+            self.is_complete = false;
+        }
     }
 
     pub(super) fn has_time(&self) -> bool {

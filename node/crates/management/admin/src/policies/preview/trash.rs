@@ -9,7 +9,7 @@ use state::view::forecast::Trial;
 use state::view::{Error, View};
 
 use super::images;
-use super::scan::{Findings, outermost};
+use super::scan::{Findings, ITEMS_MAX, outermost};
 
 /// Applies the changes in order. Repositories that each fit into a shared size limit or quota may not fit together.
 pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, Error> {
@@ -26,7 +26,12 @@ pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, 
         else {
             continue;
         };
-        let prefix = affected_prefix(view, repository, change)?;
+        let mut prefix = affected_prefix(view, repository, change)?;
+        // Several restores may exceed a shared size limit only together.
+        if prefix.is_some() && (is_single || view.deletion_rules(repository.as_str())?.size_limits.is_empty()) {
+            let is_harmless = is_large_and_harmless(view, change, &findings)?;
+            prefix.take_if(|_| is_harmless);
+        }
         if (is_single && prefix.is_none()) || !findings.may_continue(true) {
             break;
         }
@@ -50,6 +55,14 @@ pub(super) fn preview(view: &View, changes: &[TrashChange]) -> Result<Findings, 
         images::add_deletions(&mut findings, view, changed.as_ref().unwrap_or(view), prefix, |_| false)?;
     }
     Ok(findings)
+}
+
+/// True for the restore of a repository that is too large for a trial, if no rule would delete anything right after it.
+fn is_large_and_harmless(view: &View, change: &TrashChange, findings: &Findings) -> Result<bool, Error> {
+    let TrashChange::Repository { repository, since, .. } = change else { return Ok(false) };
+    let trash = view.trash_usage(repository)?;
+    Ok(trash.manifests + trash.tags > ITEMS_MAX as u64
+        && !view.may_delete_after_restore(repository, *since, &|| findings.has_time())?)
 }
 
 /// The prefix under which the change can make rules delete something, if any.

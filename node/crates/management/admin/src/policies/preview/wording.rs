@@ -18,8 +18,11 @@ const KEEPS_UNTAGGED: &str = "Images that lose their tags stay and take up space
                               images are kept, such as `untagged=7d`";
 const INCOMPLETE: &str = "the preview stopped at its limit, so more images than these may be affected; preview longer \
                           prefixes one by one";
+const INCOMPLETE_ADDITION: &str = "the preview stopped at its limit, so rules may delete images that it does not list";
 
-pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
+pub(super) fn describe(mut findings: Findings) -> PreviewChangeResponse {
+    let may_lack_risks = !findings.is_complete;
+    findings.is_complete &= !findings.lacks_later_deletions;
     let summary = summary_lines(&findings);
     let totals = [summary.clone(), deployed_lines(&findings), replica_lines(&findings)].concat();
     let summary = if findings.is_complete && findings.deletions.is_empty() { Vec::new() } else { summary };
@@ -38,8 +41,9 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     }
     warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));
     warnings.extend(findings.unseen.into_iter().map(|(_, warning)| warning).unique());
-    warnings.extend((!is_complete).then(|| INCOMPLETE.to_owned()));
-    risks.extend((!is_complete).then(|| RiskKind::DeletesImages.of(INCOMPLETE)));
+    let incomplete = if findings.adds_images { INCOMPLETE_ADDITION } else { INCOMPLETE };
+    warnings.extend((!is_complete).then(|| incomplete.to_owned()));
+    risks.extend(may_lack_risks.then(|| RiskKind::DeletesImages.of(incomplete)));
     PreviewChangeResponse {
         revision: findings.revision,
         details,

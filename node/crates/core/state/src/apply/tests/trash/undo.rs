@@ -178,3 +178,28 @@ fn forecast_lists_what_a_change_deletes_now_and_later() {
     assert_eq!(run_rules(&mut fixture), ["v3"]);
     assert_eq!(fixture.live_manifests(), [102, 103]);
 }
+
+#[test]
+fn entries_of_the_trash_tell_whether_rules_may_delete_after_a_restore() {
+    let pushed = |pushed_ms| Retention { pushed_ms: Some(pushed_ms), ..Retention::default() };
+    for (retention, is_due) in [
+        (last(3), false),
+        (last(2), true),
+        (pushed(PERIOD_MS), false),
+        (pushed(1), true),
+        (size(9_000), false),
+        (size(2_500), true),
+    ] {
+        let mut fixture = three_images(Retention::default());
+        fixture.trash_report(whole(Delete));
+        fixture.set_retention("", retention.clone());
+        fixture.advance_time(3 * GRACE_MS);
+        assert_eq!(
+            fixture.view().may_delete_after_restore(&repo("r"), None, &|| true).unwrap(),
+            is_due,
+            "{retention:?}"
+        );
+        fixture.trash_report(whole(Restore));
+        assert_eq!(run_rules(&mut fixture).len() < 3, is_due, "{retention:?}");
+    }
+}
