@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use domain::manifest::parts::Parts;
 use domain::manifest::{self, Child};
-use domain::{Digest, Reference, RepositoryName, Tag};
+use domain::{Reference, RepositoryName, Tag};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use registry::Condition;
