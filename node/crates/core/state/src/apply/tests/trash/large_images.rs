@@ -149,7 +149,7 @@ fn rules_leave_the_parts_that_a_restore_has_brought_back() {
 fn last_step_of_a_restore_skips_a_tag_that_was_taken_or_gated_meanwhile() {
     let gate = Gate { tags: vec!["v*".to_owned()], signed_by: vec!["ci".to_owned()], ..Gate::default() };
     for (change, target) in
-        [(Command::PutManifest(put("r", 102, &[1], &["v1"])), Some(102)), (set_gate("r", gate), None)]
+        [(Command::PutManifest(Box::new(put("r", 102, &[1], &["v1"]))), Some(102)), (set_gate("r", gate), None)]
     {
         let mut fixture = trashed_image();
         fixture.run_ok(set_signer("ci", Some("key")));
