@@ -183,8 +183,11 @@ async fn anonymous_client_learns_only_the_deployed_digests_without_a_tag() {
     push(&fixture, "public/app", "v1", 2).await;
     send(&fixture.operator, request(&format!("public/app:v1 public/app@{replaced}"))).await.unwrap();
     fixture.grant("*", "pull", "public").await;
-    let query = HttpRequest::new(Method::POST, "/v2/_events?deployed=public/app");
-    let reply = fixture.anonymous().expect(200, query.payload(Payload::Literal("{}".into()))).await;
+    let anonymous = fixture.anonymous();
+    let issued = anonymous.expect(200, HttpRequest::new(Method::GET, "/token?scope=registry:catalog:*")).await;
+    let bearer = format!("Bearer {}", issued["token"].as_str().unwrap());
+    let query = HttpRequest::new(Method::POST, "/v2/_events?deployed=public/app").header("authorization", &bearer);
+    let reply = anonymous.expect(200, query.payload(Payload::Literal("{}".into()))).await;
     let untagged = serde_json::json!([{ "digest": replaced, "tagged": false }]);
     assert_eq!(reply, serde_json::json!({ "deployed": untagged, "untagged_only": true }));
     fixture.stop().await;
