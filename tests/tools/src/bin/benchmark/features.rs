@@ -43,25 +43,24 @@ const CLUSTERS_MAX: usize = 4;
 pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     let features = table::select(&options.features)?;
     let mut rows = Vec::new();
-    let mut failures = Vec::new();
+    let mut failures = 0;
     for &distance in &options.distances {
         results::print_heading(distance);
         let concurrency = if distance == Distance::Far || options.quick { CLUSTERS_MAX } else { 1 };
         let runs = features.iter().map(|feature| async move { (feature, compare(options, feature, distance).await) });
         let mut runs = stream::iter(runs).buffered(concurrency);
         while let Some((feature, compared)) = runs.next().await {
-            match compared {
-                Ok(compared) => {
-                    compared.iter().for_each(Row::print);
-                    rows.extend(compared);
-                }
-                Err(error) => failures.push(format!("{}, {distance}: {error}", feature.name)),
-            }
+            let errors = match &compared {
+                Ok(compared) => Vec::from_iter(compared.iter().filter_map(Row::failure)),
+                Err(error) => vec![format!("`{}`, {distance}: {error}", feature.name)],
+            };
+            errors.iter().for_each(|error| eprintln!("failed: {error}"));
+            failures += errors.len();
+            rows.extend(compared.into_iter().flatten().inspect(Row::print));
         }
     }
     results::print_gaps(&rows);
-    failures.extend(rows.iter().filter_map(Row::failure));
-    if failures.is_empty() { Ok(()) } else { Err(format!("some features failed:\n{}", failures.join("\n"))) }
+    if failures == 0 { Ok(()) } else { Err(format!("{failures} of the steps failed, with the messages above")) }
 }
 
 /// Runs a feature at both sizes.

@@ -50,7 +50,8 @@ impl Cli {
     /// Adds `--yes` if the command has that option, which depends on the release.
     pub(super) async fn with_consent(&self, line: &str) -> Result<String, String> {
         let (help, _) = tools::run(self.command(line).arg("--help"), COMMAND_TIMEOUT).await?;
-        let has_option = help.lines().any(|help_line| help_line.split_whitespace().next() == Some("--yes"));
+        let is_option = |help_line: &str| help_line.trim_start().trim_start_matches("-y, ").starts_with("--yes");
+        let has_option = help.lines().any(is_option);
         Ok(if has_option { format!("{line} --yes") } else { line.to_owned() })
     }
 
