@@ -149,6 +149,7 @@ fn principal_row(principal: &Principal) -> Vec<table::Cell> {
         issuer => format!("{robot} (OIDC: {issuer})"),
     };
     let remaining = match principal.left_ms {
+        _ if principal.is_disabled && principal.is_robot => "disabled".to_owned(),
         None => String::new(),
         Some(0) => inactivity(principal).unwrap_or_else(|| "expired".to_owned()),
         Some(remaining) => units::duration_ms(remaining),

@@ -351,7 +351,7 @@ async fn robot_is_disabled_by_its_team_and_stays_so_if_an_operator_says_so() {
     switch(&lead, 200, true).await;
     assert!(robot.call(401, "GET /whoami", Null).await.to_string().contains("the robot `pay/ci` is disabled"));
     assert_eq!(lead.get("/robots/pay%2Fci").await["disabled"], true);
-    switch(&lead, 200, false).await;
+    assert_eq!(switch(&lead, 200, false).await["warnings"], json!([]), "a disabled robot has not expired");
     assert_eq!(robot.get("/whoami").await["name"], "pay/ci");
 
     switch(&lead, 200, true).await;

@@ -63,6 +63,7 @@ pub(crate) struct Started {
     config: NodeConfig,
     name: String,
     certificate: Source,
+    serves_dns: bool,
 }
 
 impl FirstMachine {
@@ -98,24 +99,35 @@ impl FirstMachine {
             && let Ok(status) = dns_status(&Endpoints::new(vec![current.endpoint()]).quiet(), None).await
             && let Some(zone) = status.name
         {
-            check_name(&zone.name, &service.name, &machine.path, &certificate)?;
+            check_name(&zone.name, &service.name, &machine.path, &certificate, serves_dns)?;
         }
         let config = install(&machine, &self.machine, &machine.plan(&self.machine, &service, region)?).await?;
-        Ok(Some(Started { machine, config, name: service.name, certificate }))
+        Ok(Some(Started { machine, config, name: service.name, certificate, serves_dns }))
     }
 }
 
 /// The name is a setting of the whole cluster, so `init` cannot change it.
-fn check_name(current: &str, wanted: &str, config: &Path, certificate: &Source) -> Result<(), Failure> {
+fn check_name(
+    current: &str,
+    wanted: &str,
+    config: &Path,
+    certificate: &Source,
+    serves_dns: bool,
+) -> Result<(), Failure> {
     if current == wanted {
         return Ok(());
     }
     let config = shell_word(&config.display().to_string());
     let install = "sudo cluster-cli cert set --chain-file FILE --key-file FILE    # a certificate for both names";
     let mut commands = Vec::from_iter(matches!(certificate, Source::Given(_)).then(|| install.to_owned()));
+    let records = if serves_dns {
+        "sudo cluster-cli dns delegation    # add these records to the parent zone".to_owned()
+    } else {
+        format!("# in your DNS service, copy the records of {current} and its regions to {wanted}")
+    };
     commands.extend([
         format!("sudo cluster-cli dns set {wanted} --yes"),
-        "sudo cluster-cli dns delegation    # add these records to the parent zone".to_owned(),
+        records,
         "sudo cluster-cli status --check    # repeat until it passes".to_owned(),
         format!("sudo sed -i '/^public_url/s/{current}/{wanted}/' {config}    # on each machine"),
         "sudo systemctl restart longshore    # on each machine".to_owned(),
@@ -171,10 +183,10 @@ impl Started {
     /// Makes the settings that are still missing, and prints what the user has to do.
     pub(crate) async fn finish(self, member: &NewMemberArgs, is_open: bool, output: Output) -> Result<(), Failure> {
         let node = self.wait_for_quorum().await?;
-        let Started { machine, config, name, certificate } = self;
+        let Started { machine, config, name, certificate, serves_dns } = self;
         let endpoints = Endpoints::new(vec![config.endpoint()]).quiet();
         if let Some(zone) = dns_status(&endpoints, None).await?.name {
-            check_name(&zone.name, &name, &machine.path, &certificate)?;
+            check_name(&zone.name, &name, &machine.path, &certificate, serves_dns)?;
         } else {
             let mut zone = new_zone(&name);
             // Otherwise the CAA records of the parent zone apply, and may name another CA.
@@ -238,10 +250,12 @@ mod tests {
     fn another_name_is_refused_with_the_commands_that_change_it() {
         let config = Path::new("/etc/longshore/node.toml");
         let certificate = Source::Given(GivenCert::default());
-        assert_eq!(check_name("r.example.com", "r.example.com", config, &certificate), Ok(()));
-        let failure = check_name("r.exmaple.com", "r.example.com", config, &certificate).unwrap_err();
+        assert_eq!(check_name("r.example.com", "r.example.com", config, &certificate, true), Ok(()));
+        let failure = check_name("r.exmaple.com", "r.example.com", config, &certificate, true).unwrap_err();
         let steps = ["cert set", "set r.example.com", "delegation", "check", "toml", "restart", "name r.exmaple.com"];
         assert_eq!(failure.details.len(), steps.len());
         assert!(failure.details.iter().zip(steps).all(|(line, step)| line.contains(step)), "{failure}");
+        let external = check_name("r.exmaple.com", "r.example.com", config, &certificate, false).unwrap_err();
+        assert!(!external.to_string().contains("delegation"), "that command fails without name servers");
     }
 }

@@ -80,6 +80,14 @@ fn grant_to_api(prefix: &str, grantee: &str, actions: Actions, tags: Vec<String>
     ApiGrant { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags, ..ApiGrant::default() }
 }
 
+/// A disabled robot keeps its lifetime, which a renewal and a settings file compare with the new one.
+fn left_ms(access: &AccessControl, account: &Principal) -> Option<u64> {
+    if account.is_disabled && !account.is_user() {
+        return account.expires_ms.map(|end| end.saturating_sub(access.now_ms()));
+    }
+    access.remaining_ms(account)
+}
+
 fn principal_to_api(access: &AccessControl, principal: &Principal) -> ApiPrincipal {
     let inactive = match access.inactivity(&principal.name) {
         None => "",
@@ -98,7 +106,7 @@ fn principal_to_api(access: &AccessControl, principal: &Principal) -> ApiPrincip
         sso_issuer: principal.sso.as_ref().map(|user| user.issuer.clone()).unwrap_or_default(),
         sso_groups: principal.sso.as_ref().map(|user| user.groups.clone()).unwrap_or_default(),
         groups: principal.groups.iter().cloned().collect(),
-        left_ms: access.remaining_ms(principal),
+        left_ms: left_ms(access, principal),
         by: principal.actor.clone(),
         issuer,
         audience,

@@ -210,7 +210,7 @@ fn describe_robot(context: &Context, request: &SetPrincipalRequest, groups: &BTr
         return Plan::put(false, &subject, settings.diff(None), command);
     };
     let login = login_settings(non_empty(kept).unwrap_or(&before.credential));
-    let left_ms = ttl_ms.or(context.access().remaining_ms(before));
+    let left_ms = ttl_ms.or(super::left_ms(context.access(), before));
     let renew = login.append_to(CliCommand::new("robot renew").arg(name).options("--ttl", lifetime(left_ms)));
     let old = login_settings(&before.credential).with("group", &before.groups);
     let mut cleared = login.cleared(Some(&old));

@@ -27,7 +27,7 @@ pub(super) fn preview(
         findings.warnings.extend(team::overruled(&after, namespace)?);
         findings.warnings.extend(ineffective::warnings(&after, namespace, &named, visibility)?);
         findings.warnings.extend(still_applying(&team::own(view, namespace)?, settings, &after, namespace)?);
-        if *settings == TeamSettings::default() {
+        if *settings == TeamSettings::default() && view.team_policy(namespace)?.is_some() {
             findings.warnings.extend(team::operators_policy_stays(&after, namespace)?);
         }
         findings.effective.push(effective_to_api(&after, namespace)?);
