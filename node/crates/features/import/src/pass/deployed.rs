@@ -34,7 +34,7 @@ impl Pass {
         if options.tags.is_empty() || !options.follow {
             let deployed = self.retry(&|| self.source.deployed(source)).await?;
             match (&deployed, self.mode) {
-                (Some(listed), _) if listed.is_untagged_only && !options.tags.is_empty() => {
+                (Some(listed), Mode::Verify) if listed.is_untagged_only && !options.tags.is_empty() => {
                     self.tally.lock().note(FILTERED);
                 }
                 (Some(_), _) => {}
