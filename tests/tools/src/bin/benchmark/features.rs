@@ -36,9 +36,8 @@ use self::table::Feature;
 use self::testbed::Testbed;
 use crate::options::{Distance, Interface, Options};
 
-/// Distant clusters mostly wait, so several run at a time, as do those of a quick run. Each has its own processes,
-/// whose CPU time stays separate.
-const CLUSTERS_MAX: usize = 4;
+/// Distant clusters mostly wait, so several run at a time. Each has its own processes, whose CPU time stays separate.
+const DISTANT_CLUSTERS_MAX: usize = 6;
 
 pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     let features = table::select(&options.features)?;
@@ -46,7 +45,7 @@ pub(crate) async fn measure(options: &Options) -> Result<(), String> {
     let mut failures = 0;
     for &distance in &options.distances {
         results::print_heading(distance);
-        let concurrency = if distance == Distance::Far || options.quick { CLUSTERS_MAX } else { 1 };
+        let concurrency = if distance == Distance::Far { DISTANT_CLUSTERS_MAX } else { 1 };
         let runs = features.iter().map(|feature| async move { (feature, compare(options, feature, distance).await) });
         let mut runs = stream::iter(runs).buffered(concurrency);
         while let Some((feature, compared)) = runs.next().await {
