@@ -134,11 +134,7 @@ pub(super) struct Terminal(Child);
 
 impl Terminal {
     pub(super) fn run(fixture: &Fixture, command: &str) -> Terminal {
-        Terminal::run_at(&fixture.cli.0, command)
-    }
-
-    fn run_at(endpoints: &str, command: &str) -> Terminal {
-        Terminal::start(&format!("{} --endpoint {endpoints} {command}", binaries::binaries().cli.display()))
+        Terminal::start(&format!("{} --endpoint {} {command}", binaries::binaries().cli.display(), fixture.cli.0))
     }
 
     pub(super) fn start(line: &str) -> Terminal {
@@ -223,9 +219,15 @@ async fn change_fails_over_if_its_node_goes_silent_during_the_question() {
     const IDLE: Duration = Duration::from_millis(200);
     let fixture = Fixture::start(1).await;
     push(&fixture, "pay/api", "v1", 1).await;
+    let peer = fixture.cluster.regions[0].peer;
+    let home = fixture.cluster.directory().join("home");
+    let cli = format!("LONGSHORE_HOME={} {}", home.display(), binaries::binaries().cli.display());
+    let token = fixture.cli.run("operator invite ada --role operate").await;
+    assert_eq!(Terminal::start(&format!("{cli} login {peer} {}", token.trim())).exit_code().await, Some(0));
+
     let first = Proxy::listen().await.expect("a free port");
-    first.set_target(fixture.cli.0.clone());
-    let mut terminal = Terminal::run_at(&format!("{},{}", first.address(), fixture.cli.0), "repo delete pay/api");
+    first.set_target(peer.to_string());
+    let mut terminal = Terminal::start(&format!("{cli} repo delete pay/api --endpoint {},{peer}", first.address()));
     terminal.await_question("to confirm:").await;
     first.partition();
     tokio::time::sleep(IDLE).await;

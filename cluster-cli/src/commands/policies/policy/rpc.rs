@@ -10,6 +10,7 @@ use proto::admin::{
     ListForeignSettingsRequest, SetPolicyRequest, SetPolicyResponse, ShowPoliciesRequest, ShowPoliciesResponse,
     TeamPolicy,
 };
+use proto::rpc::BATCH_CALLS_MAX;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -93,7 +94,8 @@ pub(crate) async fn set_policies(
     let mut waiting = Vec::from_iter(0..requests.len());
     let mut round_size = waiting.len();
     while !waiting.is_empty() {
-        let round = Vec::from_iter(waiting.iter().copied().take(round_size));
+        // A second batch of the same round would not wait for a move that the first has started.
+        let round = Vec::from_iter(waiting.iter().copied().take(round_size.min(BATCH_CALLS_MAX)));
         let sent = Vec::from_iter(round.iter().map(|position| requests[*position].clone()));
         if sent.iter().any(may_move_blobs)
             && let Err(failure) = wait_for_placement(endpoints).await

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use http::{Method, StatusCode};
 use serde_json::Value;
+use tests::client::HttpRequest;
 use tests::image::Manifest;
 use tests::proxy::Proxy;
 
@@ -93,13 +95,15 @@ async fn check_settings(remote: &Remote) {
 
 async fn check_trash(fixture: &Fixture, remote: &Remote) {
     let names = Vec::from_iter((0..REPOSITORIES).map(|number| format!("old/app{number:03}")));
+    let manifest = Manifest::padded_index(1, 100);
     let delete_all = async || {
         for name in &names {
-            fixture.cli.run(&format!("repo delete {name} --yes")).await;
+            let request = HttpRequest::new(Method::DELETE, format!("/v2/{name}/manifests/{}", manifest.digest));
+            fixture.operator.0.expect(request, StatusCode::ACCEPTED).await.expect("a deletion");
         }
     };
     for name in &names {
-        fixture.operator.0.put_manifest(name, "v1", &Manifest::padded_index(1, 100)).await.expect("a push");
+        fixture.operator.0.put_manifest(name, "v1", &manifest).await.expect("a push");
     }
     for command in ["trash restore old --recursive --since 0", "trash purge old --recursive --yes"] {
         delete_all().await;
