@@ -329,6 +329,7 @@ fn gates_signers_and_owners_are_read_without_the_others() {
     let [few, many] = [20, 120].map(|others| {
         let mut fixture = Fixture::one_region();
         for name in (0..others).map(|number| format!("x{number}")).chain(["ci".to_owned()]) {
+            fixture.run_ok(grant(&name, "*", "pull", &[]));
             fixture.run_ok(set_signer(&name, Some("key")));
             fixture.run_ok(set_gate(&name, Gate { signed_by: vec![name.clone()], pulls: true, ..Gate::default() }));
         }

@@ -88,6 +88,7 @@ fn large_image_moves_in_steps_and_clients_see_all_of_it_or_nothing() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn purge_of_a_large_image_frees_its_layers_with_and_without_a_trash() {
     for has_trash in [true, false] {
         let mut fixture = large_image();
@@ -114,6 +115,7 @@ fn parts_that_are_pushed_or_referenced_during_the_deletion_stay() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn other_changes_of_whole_images_wait_for_the_job() {
     let mut fixture = large_image();
     fixture.put_ok(put("r", 102, &[1], &["v2"]));
@@ -124,6 +126,7 @@ fn other_changes_of_whole_images_wait_for_the_job() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn refused_restore_of_a_large_image_changes_nothing() {
     let mut fixture = trashed_image();
     fixture.set(SetPolicy { quota: Some(Quota { manifests: Some(300), ..Quota::default() }), ..policy("r") });
@@ -132,6 +135,7 @@ fn refused_restore_of_a_large_image_changes_nothing() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn rules_leave_the_parts_that_a_restore_has_brought_back() {
     let mut fixture = trashed_image();
     fixture.set_retention("r", Retention { untagged_ms: Some(1), size_bytes: Some(1), ..Retention::default() });
@@ -146,6 +150,7 @@ fn rules_leave_the_parts_that_a_restore_has_brought_back() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn last_step_of_a_restore_skips_a_tag_that_was_taken_or_gated_meanwhile() {
     let gate = Gate { tags: vec!["v*".to_owned()], signed_by: vec!["ci".to_owned()], ..Gate::default() };
     for (change, target) in
