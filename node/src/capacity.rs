@@ -18,9 +18,6 @@ const UPLOADS_PER_PUSH: u64 = 4;
 const UPLOADS_MIN: u64 = 1024;
 const UPLOADS_MAX: u64 = 65_536;
 const HOT_BYTES_MAX: u64 = 128 * MIB;
-const STATE_CACHE_BYTES_MIN: u64 = 8 * MIB;
-/// Half of the cache can be unwritten, and must fit on a disk that is almost full.
-const STATE_CACHE_BYTES_MAX: u64 = 64 * MIB;
 
 /// What the process may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +61,6 @@ impl Capacity {
         self.scale(HOT_BYTES_MAX)
     }
 
-    /// A listing reads about ten pages for each image, at random places. The first GiB is for the connections.
-    pub(crate) fn default_state_cache_bytes(self) -> u64 {
-        (STATE_CACHE_BYTES_MIN + self.memory_bytes.saturating_sub(GIB) / 16).min(STATE_CACHE_BYTES_MAX)
-    }
-
     /// Reduces a buffer budget that suits 1 GiB of memory in proportion, if there is less.
     pub(crate) fn scale(self, bytes: u64) -> u64 {
         bytes * (self.memory_bytes.min(GIB) / MIB) / (GIB / MIB)
@@ -83,12 +75,6 @@ mod tests {
         let capacity = Capacity { memory_bytes, descriptors };
         let hot_mib = capacity.default_hot_bytes() / MIB;
         [capacity.default_connections(), capacity.default_pushes(), capacity.default_open_uploads(), hot_mib]
-    }
-
-    #[test]
-    fn state_cache_grows_with_the_memory_above_one_gib() {
-        let mebibytes = |memory_bytes| Capacity { memory_bytes, descriptors: 0 }.default_state_cache_bytes() / MIB;
-        assert_eq!([0, GIB, GIB + 256 * MIB, 2 * GIB, 64 * GIB].map(mebibytes), [8, 8, 24, 64, 64]);
     }
 
     #[test]

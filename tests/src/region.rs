@@ -87,10 +87,7 @@ impl Region {
         assert!(self.process.is_none(), "{} is already running", self.name);
         let config = self.directory.join("node.toml");
         let mut variables = variables.to_vec();
-        if self.counts_heap {
-            // The bounds on memory are for a node with 1 GiB, whatever this machine has.
-            variables.extend([(heap::VARIABLE, "1"), ("LONGSHORE_RAFT_STATE_CACHE_BYTES", "8MiB")]);
-        }
+        variables.extend(self.counts_heap.then_some((heap::VARIABLE, "1")));
         self.process = Some(Process::start_with(node, &config, &self.log(), &variables));
     }
 

@@ -381,8 +381,8 @@ sections! {
         leader_placement_window: Span = Set("\"60s\"");
         /// Cache size of the Raft log database.
         log_cache_bytes: ByteSize = Set("\"2MiB\"");
-        /// Cache size of the state database. Unset: 8 MiB, and a sixteenth of the memory above 1 GiB, at most 64 MiB.
-        state_cache_bytes: Option<ByteSize> = Unset("\"64MiB\"");
+        /// Cache size of the state database.
+        state_cache_bytes: ByteSize = Set("\"8MiB\"");
         /// Number of log entries retained so that lagging peers can catch up without a snapshot.
         log_entries_kept: Count = Set("10000");
         /// Number of log entries between snapshots.

@@ -134,8 +134,6 @@ pub(crate) fn format_store(config: &Config) -> bootstrap::FormatStore {
 /// `seal_keys` encrypt the node's secrets at rest.
 pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Config {
     let Config { peer, storage, raft, reads, .. } = config;
-    let state_cache_bytes =
-        raft.state_cache_bytes.map_or_else(|| Capacity::detect().default_state_cache_bytes(), |size| size.0);
     consensus::Config {
         data: storage.data.clone(),
         peer_address: config.peer_address(),
@@ -145,7 +143,7 @@ pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Conf
         failover_wait_ms_max: reads.failover_wait_max.map(Span::as_ms),
         read_leases: reads.lease,
         log_cache_bytes: usize::try_from(raft.log_cache_bytes.0).unwrap_or(usize::MAX),
-        state_cache_bytes: usize::try_from(state_cache_bytes).unwrap_or(usize::MAX),
+        state_cache_bytes: usize::try_from(raft.state_cache_bytes.0).unwrap_or(usize::MAX),
         log_entries_kept: raft.log_entries_kept.0,
         leader_placement_window: raft.leader_placement_window.0,
         snapshot_every: raft.snapshot_every.0,
