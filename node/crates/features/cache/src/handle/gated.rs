@@ -24,7 +24,7 @@ use state::view::{GateExemption, GatePurpose, GateQuery, Verdict};
 use tokio::time::{sleep, timeout_at};
 
 use super::{Error, Handle, ManifestRequest};
-use crate::answer::{Answer, Found, Mode, Query};
+use crate::answer::{Answer, Content, Found, Mode, Query};
 use crate::blob;
 use crate::health::{Failure, FailureKind};
 use crate::lookup::{parse_parts, signature_digests};
@@ -254,10 +254,16 @@ impl Handle {
 
     #[boxed]
     async fn fetch_manifest(&self, source: &Source, digest: Digest) -> Result<Option<StoredManifest>, Error> {
-        match self.resolve(&source.repository, &Reference::Digest(digest)).await {
-            Err(Error::Unknown { .. }) => Ok(None),
-            result => result.map(Some),
+        let manifest = match self.resolve(&source.repository, &Reference::Digest(digest)).await {
+            Err(Error::Unknown { .. }) => return Ok(None),
+            result => result?,
+        };
+        // A lookup gives up on a slow write. A cut-over stores the manifest later, after its children.
+        if !source.is_fallback() && self.reads.local_view()?.manifest(&source.repository, &digest)?.is_none() {
+            let content = Content { digest, media_type: manifest.media_type.clone(), body: manifest.body.clone() };
+            let _reported_by_the_gate = self.lookups.put(source, &content, None).await;
         }
+        Ok(Some(manifest))
     }
 
     fn missing_blobs(&self, source: &Source, manifest: Digest) -> Result<BTreeSet<Digest>, Error> {

@@ -287,6 +287,12 @@ impl Handle {
         if let Some(denial) = self.block_denial(&source.repository, &answer.found).await.map_err(unavailable)? {
             return Err(OperationError::Conflict(denial.to_string()));
         }
+        // A lookup gives up on a slow write, because a client may be waiting. This caller can wait for it.
+        if let (Reference::Digest(digest), Found::Unstored(content)) = (&reference, &answer.found)
+            && self.lookups.put(source, content, None).await.is_ok()
+        {
+            answer.found = Found::Stored(*digest);
+        }
         match answer {
             Answer { failure: Some(failure), .. } if failure.kind == FailureKind::RateLimited => {
                 Err(upstream::Error::new(ErrorKind::RateLimited, failure).into())
@@ -314,7 +320,7 @@ impl Handle {
     }
 }
 
-/// A manifest whose write is slow counts as not stored, which is a conflict.
+/// A manifest whose write has failed counts as not stored, which is a conflict.
 fn may_come_from_load(error: &OperationError) -> bool {
     match error {
         OperationError::Remote(error) => matches!(error.kind, ErrorKind::RateLimited | ErrorKind::Unavailable),
