@@ -105,7 +105,7 @@ async fn dev_continues_on_the_directory_of_8f3784d4() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn dev_continues_on_the_directory_of_853f3a62() {
     dev_continues_with_another_region(NEWEST).await;
 }

@@ -42,7 +42,7 @@ async fn cluster_of_cc11a46_with_a_lost_member_is_read_only_until_that_is_remove
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cluster_of_8f3784d4_with_a_lost_member_is_read_only_until_that_is_removed() {
     takes_pushes_only_after_the_missing_member_is_removed(SIXTH).await;
 }

@@ -124,7 +124,7 @@ async fn node_that_was_killed_or_frozen_gives_no_answer_from_the_past() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn cut_off_region_is_unready_and_refuses_backups_only_while_it_sees_a_current_one() {
     let (mut cluster, paris) = start().await;
     let secret = paris.run("robot create admin").await;

@@ -125,7 +125,7 @@ fn unknown_subcommands_and_flags_are_reported() {
 }
 
 #[test]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 fn quoted_subcommands_and_flags_exist() {
     let mut pages = pages_in(&repository().join("docs"));
     pages.push(repository().join("README.md"));

@@ -108,7 +108,7 @@ async fn follow(cli: &Operator, output: &str, purpose: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn deleted_image_is_gone_everywhere_and_its_printed_commands_work() {
     let cluster = Cluster::start(2, Options::default()).await;
     let cli = Operator(cluster.regions[0].endpoint());

@@ -110,7 +110,7 @@ async fn check_metrics_name_members(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn push_to_disks_survives_the_loss_of_the_receiving_zone() {
     survives_the_loss_of_a_zone(options()).await;
 }
