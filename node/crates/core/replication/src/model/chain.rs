@@ -74,8 +74,10 @@ impl Candidate {
 /// least [`Handicap`]. Equals follow the origin by their ids, so that the chains of all origins use the same links.
 pub(crate) fn rank(origin: NodeId, candidates: &[Candidate], distances: Distances<'_>) -> Vec<Candidate> {
     let with_handicap = |candidate: &Candidate| {
-        let is_slow = candidate.is_slow || candidate.is_outrun(candidates);
-        (Handicap { is_slow, ..candidate.handicap() }, *candidate)
+        let is_outrun = candidate.is_outrun(candidates);
+        let handicap = Handicap { is_slow: candidate.is_slow || is_outrun, ..candidate.handicap() };
+        // On busy nodes, each may hold up the chain once. That must not bring the slowest link back to the front.
+        ((handicap, candidate.is_slow && is_outrun), *candidate)
     };
     let mut remaining = Vec::from_iter(candidates.iter().map(with_handicap));
     let mut chain: Vec<Candidate> = Vec::new();
@@ -166,6 +168,12 @@ mod tests {
             };
             assert_eq!(ranked(0, &from_frankfurt(&[1, 2, 3, 4]), &distances), [1, 2, 4, 3]);
         }
+    }
+
+    #[test]
+    fn slowest_link_stays_last_when_every_region_has_held_up_the_chain() {
+        let slow = |node, speed| Candidate { is_slow: true, speed, ..at(node, 150) };
+        assert_eq!(ranked(0, &[slow(1, Some(10.0)), slow(2, Some(100.0)), slow(3, None)], &|_, _| None), [2, 3, 1]);
     }
 
     #[test]
