@@ -45,7 +45,7 @@ fn method_of(path: &str) -> &str {
 /// The message with which the registry's port refuses a method that it does not know.
 pub const UNKNOWN_METHOD: &str = "this node has no such method";
 
-/// The most calls in one `Batch`. A node has that many in flight at once.
+/// The most calls in one `Batch`. A node has that many in flight.
 pub const BATCH_CALLS_MAX: usize = 256;
 
 /// False for a request whose plan never has a risk. A client sends those as they are, so they also work with a node

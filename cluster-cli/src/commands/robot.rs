@@ -37,7 +37,7 @@ pub(crate) enum RobotCommand {
         #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
         overlap: Option<u64>,
     },
-    /// End all access of a robot at once, and keep its secret and grants
+    /// End all access of a robot immediately, and keep its secret and grants
     Disable(RobotName),
     /// Let a disabled robot log in again
     Enable(RobotName),

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use crate::settings::split_url;
 
-/// Each read takes a thread, and hundreds of items can be ready at once.
+/// Each read takes a thread, and hundreds of items can be ready together.
 pub(crate) const CONCURRENT_READS: usize = 4;
 /// How the reason for [`Error::ForeignImage`] starts. Checkpoints store it, so it must not change.
 pub(crate) const FOREIGN_IMAGE: &str = "the target's tag points to an image that this registry does not have";

@@ -1,4 +1,4 @@
-//! Limits concurrent transfers of blobs by their size. Round trips limit small blobs, so many of them run at once.
+//! Limits concurrent transfers of blobs by their size. Round trips limit small blobs, so many of them overlap.
 //! Each large one holds megabytes of buffers and a share of the link.
 
 use boxed::boxed;
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_small_blobs_than_large_ones_run_at_once() {
+    fn more_small_blobs_than_large_ones_overlap() {
         for (size, expected) in [(0, 32), (1 << 20, 32), (2 << 20, 16), (u64::MAX, 4)] {
             let slots = TransferSlots::new(32, 4);
             let running = Vec::from_iter(std::iter::from_fn(|| slots.acquire(size).now_or_never()));

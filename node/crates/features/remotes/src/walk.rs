@@ -1,6 +1,6 @@
 //! Bounds a concurrent walk over the manifests of one image, and visits each of them once.
 //!
-//! The caller fetches a manifest, [visits](Walk::visit) all its children at once, and then stores it. A manifest holds
+//! The caller fetches a manifest, [visits](Walk::visit) all its children together, and then stores it. A manifest holds
 //! its slot meanwhile. That cannot deadlock: each depth has a slot of its own, and a visit waits only for deeper ones.
 
 use std::collections::HashMap;

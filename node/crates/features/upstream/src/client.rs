@@ -131,7 +131,7 @@ impl Client {
         Client(self.0, self.1, Purpose::Copy)
     }
 
-    /// Like [`Client::for_copies`], for a caller that starts hundreds of requests at once. They wait for their turn.
+    /// Like [`Client::for_copies`], for a caller that starts hundreds of requests together. They wait for their turn.
     #[must_use]
     pub fn for_mirror(self) -> Client {
         Client(self.0, self.1, Purpose::Mirror)

@@ -163,7 +163,7 @@ pub(crate) struct Options {
     /// Items in the small input of the features section, up to 10000. Default: that of each feature, or 2 with --quick
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(2..=10_000))]
     items: Option<u16>,
-    /// The seconds after which the features section gives up an operation, up to 300
+    /// The seconds after which the features section cancels an operation, up to 300
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = value_parser!(u64).range(1..=300))]
     time_limit: u64,
     /// Repositories in the console section, from 1000 to 1000000. Default: 100000, or 1000 with --quick

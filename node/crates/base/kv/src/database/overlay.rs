@@ -16,7 +16,7 @@ const DELETED_MAX: usize = 128;
 const BYTES_MAX: usize = 1024 * 1024;
 /// During a flush the overlay may grow to this multiple of its limits. Then the writer blocks.
 const FULL_FACTOR: usize = 4;
-/// One commit with more rows than this does not count for those limits until it is flushed. Writing it at once would
+/// One commit with more rows than this does not count for those limits until it is flushed. Writing it inline would
 /// make all other commits wait, and its rows are in memory anyway.
 const LARGE_COMMIT_ROWS: usize = FULL_FACTOR * ROWS_MAX;
 
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(commit(1, large), large);
         assert_eq!(commit(2, 1), large + 1);
         assert!(db.is_flush_due());
-        assert_eq!(commit(3, large), 0, "a second one is written at once");
+        assert_eq!(commit(3, large), 0, "a second one is written immediately");
         assert_eq!(commit(4, large), large);
         db.flush().commit(CommitMode::Visible).unwrap();
         assert_eq!(commit(5, LARGE_COMMIT_ROWS), LARGE_COMMIT_ROWS);

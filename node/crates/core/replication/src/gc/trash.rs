@@ -15,7 +15,7 @@ use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 
 /// Steps that share a round trip. Other proposals wait while all of them are applied.
-const STEPS_AT_ONCE_MAX: usize = 16;
+const CONCURRENT_STEPS_MAX: usize = 16;
 /// Pause after those steps, so that other proposals are not starved.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// Shortest and longest pause after a round without progress.
@@ -50,7 +50,7 @@ async fn run_round(metadata: &Metadata) -> Result<bool, BoxError> {
     let reads = metadata.reads.clone();
     let steps = blocking(move || next_steps(&reads.local_view()?)).await?;
     let has_steps = !steps.is_empty();
-    for steps in steps.chunks(STEPS_AT_ONCE_MAX) {
+    for steps in steps.chunks(CONCURRENT_STEPS_MAX) {
         let mut proposals = Vec::new();
         for (origin, command) in steps {
             proposals.push(metadata.writes.propose(origin.clone(), command.clone()));

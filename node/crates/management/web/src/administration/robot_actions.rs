@@ -198,7 +198,7 @@ async fn change_form(request: PageRequest) -> Result<Form, Error> {
             .field(lifetime)
             .field(Field::text("overlap", "Overlap").help("How long the current secret keeps working, such as `24h`."))
             .destructive(&name),
-        DISABLE => form("Disable robot", "Disable robot").intro("Ends all access of the robot at once."),
+        DISABLE => form("Disable robot", "Disable robot").intro("Ends all access of the robot immediately."),
         ENABLE => form("Enable robot", "Enable robot").intro("The robot logs in as it did before."),
         _ => form("Delete robot", "Delete robot").intro("Also deletes its grants. Its images stay.").destructive(&name),
     })
