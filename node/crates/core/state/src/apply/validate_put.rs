@@ -12,13 +12,15 @@ use domain::media_type::is_schema1;
 use domain::{Digest, MemberId, Tag};
 
 use super::attached_tags::companion_subject;
+use super::graph::Graph;
 use super::immutability::Immutability;
+use super::trash::image_jobs::is_hidden_part;
 use super::{ApplyError, check_limit, quota, require};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{BlockDenial, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use crate::rows::{Holder, ImageParts, Manifest, Policy, Requirement, TagRow, Usage};
-use crate::table::blocks::block_of_parts;
+use crate::table::blocks::{block_of_parts, is_index};
 use crate::table::content::ChildKind;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
@@ -174,7 +176,12 @@ fn resolve_children(
         }
     };
     for (digest, (declared, exempt, may_be_manifest)) in descriptors {
-        let row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
+        let mut row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
+        // A job may already have removed some children of a hidden index.
+        if row.as_ref().is_some_and(is_index) && is_hidden_part(&Graph { state, repository: &put.repository }, &digest)?
+        {
+            row = None;
+        }
         let manifest = row.is_some();
         let entry = state.blob_entry(&put.repository, &digest)?;
         let stored = entry.as_ref().is_some_and(|entry| entry.present);

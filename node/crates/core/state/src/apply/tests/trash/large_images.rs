@@ -116,6 +116,23 @@ fn parts_that_are_pushed_or_referenced_during_the_deletion_stay() {
 
 #[test]
 #[ignore = "runs by area"]
+fn push_cannot_reference_a_nested_index_that_is_being_deleted() {
+    let mut fixture = with_trash(Fixture::one_region());
+    fixture.record("r", 1, 1);
+    for number in 1..=PARTS {
+        fixture.put_ok(part(number));
+    }
+    let nested = numbered_digest(PARTS + 1);
+    let media_type = domain::media_type::OCI_INDEX.to_owned();
+    fixture.put_ok(PutManifest { digest: nested, media_type, tags: Vec::new(), ..index_of(101, 1..=PARTS, "v1") });
+    fixture.put_ok(index_of(102, std::iter::once(PARTS + 1), "v1"));
+    assert!(fixture.trash_report(image(Delete, "v1")).job.is_some());
+    let refusal = fixture.put_refused(index_of(103, std::iter::once(PARTS + 1), "v2"));
+    assert_eq!(refusal, Refusal::UnknownDigests { digests: vec![nested] });
+}
+
+#[test]
+#[ignore = "runs by area"]
 fn other_changes_of_whole_images_wait_for_the_job() {
     let mut fixture = large_image();
     fixture.put_ok(put("r", 102, &[1], &["v2"]));
