@@ -99,7 +99,8 @@ impl Page {
     ) -> Result<ScanPosition, view::Error> {
         let Ok(name) = RepositoryName::parse(&repository) else { return Ok(ScanPosition::Repository(repository)) };
         let digests = view.manifests(&name, last.and_then(|last| Digest::parse(&last).ok()).as_ref(), limit)?;
-        for &digest in &digests {
+        let hidden = view.hidden_parts(&name)?;
+        for &digest in digests.iter().filter(|digest| !hidden.contains(*digest)) {
             self.manifests.push(Item { repository: name.clone(), reference: Some(Reference::Digest(digest)) });
         }
         if let Some(last) = digests.get(limit - 1) {

@@ -79,8 +79,9 @@ fn add_copies(view: &View, request: &Request, plan: &mut Plan) -> Result<(), Err
     // Retention would take attachments without their image for orphans.
     let should_store_root_early = content.manifests.len() > image_manifests;
     let mut stages: BTreeMap<usize, Vec<PutManifest>> = BTreeMap::new();
+    let hidden = view.hidden_parts(&request.target)?;
     for (digest, (height, put)) in content.manifests {
-        if view.manifest(&request.target, &digest)?.is_none() {
+        if hidden.contains(&digest) || view.manifest(&request.target, &digest)?.is_none() {
             plan.report.manifests += 1;
             if digest != root || should_store_root_early {
                 stages.entry(height).or_default().push(put);
@@ -96,6 +97,9 @@ fn add_copies(view: &View, request: &Request, plan: &mut Plan) -> Result<(), Err
 
 /// The put that stores a manifest of the source in the target. `None` if the source lacks it.
 fn load(view: &View, request: &Request, digest: Digest) -> Result<Option<PutManifest>, Error> {
+    if view.is_hidden_part(&request.source, &digest)? {
+        return Ok(None);
+    }
     let stored = view.manifest(&request.source, &digest)?.zip(view.manifest_body(&request.source, &digest)?);
     let Some((row, body)) = stored else { return Ok(None) };
     if manifest::digest_of(digest.algorithm(), &body) != digest {

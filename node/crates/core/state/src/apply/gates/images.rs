@@ -8,6 +8,8 @@ use domain::manifest::attachment::{self, Attachment};
 use domain::media_type::{DOCKER_LIST, OCI_INDEX};
 use domain::{Digest, RepositoryName, Tag};
 
+use crate::apply::graph::Graph;
+use crate::apply::trash::image_jobs::is_hidden_part;
 use crate::command::PutManifest;
 use crate::rows::SignatureFact;
 use crate::table::content::BodyRow;
@@ -182,6 +184,10 @@ impl<'a, S: ReadState> Images<'a, S> {
     }
 
     pub(super) fn is_attached(&self, signature: &Digest, image: &Digest) -> Result<bool, Error> {
+        let graph = Graph { state: self.state, repository: self.repository };
+        if self.restoring.is_none() && is_hidden_part(&graph, signature)? {
+            return Ok(false);
+        }
         if self.state.contains_key(&space::referrer(self.repository, image, signature))? {
             return Ok(true);
         }

@@ -3,7 +3,7 @@
 mod default_period;
 mod images;
 mod jobs;
-mod large_images;
+pub(super) mod large_images;
 mod one_deletion;
 mod permanent;
 mod quota;

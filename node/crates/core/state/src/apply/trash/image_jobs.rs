@@ -6,6 +6,8 @@
 //! and clients cannot read them meanwhile. Other changes of whole images in the repository are refused until the job
 //! ends, and rules delete nothing there, because both could take a manifest that the plan relies on.
 
+use std::collections::BTreeSet;
+
 use domain::{Digest, RepositoryName, Revision};
 
 use super::jobs::STEP_COST;
@@ -27,6 +29,18 @@ const COMMAND_MANIFESTS_MAX: u64 = 8;
 pub(crate) fn is_hidden_part(graph: &Graph<'_, impl ReadState>, digest: &Digest) -> Result<bool, Error> {
     let Some(job) = graph.state.row::<ImageJob>(&image_job_key(graph.repository))? else { return Ok(false) };
     Ok(job.parts.contains(digest) && !is_pushed_since(graph, digest, job.started)?)
+}
+
+/// All digests for which [`is_hidden_part`] is true.
+pub(crate) fn hidden_parts(graph: &Graph<'_, impl ReadState>) -> Result<BTreeSet<Digest>, Error> {
+    let mut hidden = BTreeSet::new();
+    let Some(job) = graph.state.row::<ImageJob>(&image_job_key(graph.repository))? else { return Ok(hidden) };
+    for digest in job.parts {
+        if !is_pushed_since(graph, &digest, job.started)? {
+            hidden.insert(digest);
+        }
+    }
+    Ok(hidden)
 }
 
 /// A push of an index counts for its children too.
@@ -102,7 +116,10 @@ impl ApplyContext<'_> {
             TrashAction::Restore => {
                 let mut plan = RestorePlan::default();
                 plan.manifests = parts;
+                let events_before = self.events.len();
                 self.restore(repository, &plan, TagAge::Reset)?;
+                // Whoever acts on an event must find the manifest, so the last step announces the parts.
+                self.events.truncate(events_before);
                 self.hold_all(repository, &plan.manifests, image.hold_ms)?;
             }
             TrashAction::Delete => {
@@ -132,6 +149,12 @@ impl ApplyContext<'_> {
             plan.add_tag(&graph, tag.clone(), *digest)?;
         }
         plan.skip_gated_tags(&graph, &self.proposal.source.evidence, self.proposal.wall_ms)?;
+        let tagged = BTreeSet::from_iter(plan.tags.values());
+        for digest in image.parts.iter().rev() {
+            if let Some(row) = self.state.manifest(repository, digest)? {
+                self.announce_restored(repository, digest, row, tagged.contains(digest));
+            }
+        }
         self.restore(repository, &plan, TagAge::Reset)?;
         self.hold_all(repository, &plan.manifests, image.hold_ms)?;
         let mut last = TrashReport { skipped: job.report.skipped.clone(), ..TrashReport::default() };

@@ -323,8 +323,18 @@ impl ApplyContext<'_> {
         let row = if is_exact { row } else { Manifest { revision: self.index, ..row } };
         self.state.put(space::manifest(repository, digest), &row)?;
         self.count_manifest(repository, digest, row.size.into())?;
-        self.events.push(EventData { is_tagged, ..event(Kind::ManifestPushed, repository, digest, row) });
+        self.announce_restored(repository, digest, row, is_tagged);
         Ok(())
+    }
+
+    pub(super) fn announce_restored(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        row: Manifest,
+        is_tagged: bool,
+    ) {
+        self.events.push(EventData { is_tagged, ..event(Kind::ManifestPushed, repository, digest, row) });
     }
 }
 

@@ -115,7 +115,11 @@ impl Planner<'_> {
         let is_backup = self.options.prefix.is_empty() && self.view.upstream_of(name)?.is_none();
         let times = push_times(self.view.tags_by_last_push(name, ITEMS_MAX + 1)?);
         let (mut in_index, mut subjects) = (BTreeSet::new(), BTreeSet::new());
+        let hidden = self.view.hidden_parts(name)?;
         for digest in &self.view.manifests(name, None, ITEMS_MAX + 1)? {
+            if hidden.contains(digest) {
+                continue;
+            }
             let (row, body) = (self.view.manifest(name, digest)?, self.view.manifest_body(name, digest)?);
             let Some((row, body)) = row.zip(body) else {
                 self.plan.report_missing(format!("{name}@{digest} has no body"));

@@ -1,12 +1,15 @@
 //! Promotions that need a signature.
 
+use domain::Reference;
+
 use super::{
     PASSES, cosign_manifest, delete, gated, image, index, promote, push, record_facts, set_gate, set_override,
     set_signer, sig_tag, sign, signed_by, verified,
 };
 use crate::apply::tests::fixture::{Fixture, digest, put, repo, subject, tag};
-use crate::command::{Command, Evidence, PutManifest};
-use crate::rows::Gate;
+use crate::apply::tests::trash::large_images::{PARTS, index_of, part};
+use crate::command::{Command, Evidence, PutManifest, TrashChange};
+use crate::rows::{Gate, TrashAction};
 
 const UNSIGNED: [&str; 1] = ["unsigned"];
 
@@ -73,6 +76,23 @@ fn signature_counts_only_while_it_is_attached() {
     assert_eq!(promote(&mut fixture, 101, "prod"), PASSES);
     fixture.run_ok(Command::DeleteTag { repository: repo("r"), tag: tag(&sig_tag(101)), precondition: None });
     assert_eq!(promote(&mut fixture, 101, "prod-2"), UNSIGNED);
+}
+
+#[test]
+#[ignore = "runs by area"]
+fn signature_of_a_large_image_stops_counting_when_its_deletion_starts() {
+    let mut fixture = gated(signed_by(&["ci"]));
+    fixture.record("r", 1, 1);
+    for number in 1..=PARTS {
+        fixture.put_ok(part(number));
+    }
+    fixture.put_ok(index_of(102, 1..=PARTS, "v1"));
+    sign(&mut fixture, 102);
+    let reference = Reference::Digest(digest(102));
+    let deletion = TrashChange::Image { action: TrashAction::Delete, repository: repo("r"), reference, since: None };
+    fixture.run_ok(Command::Trash(deletion));
+    assert!(fixture.view().is_hidden_part(&repo("r"), &digest(152)).unwrap());
+    assert_eq!(push(&mut fixture, index_of(102, 1..=PARTS, "prod"), Evidence::NONE), UNSIGNED);
 }
 
 #[test]

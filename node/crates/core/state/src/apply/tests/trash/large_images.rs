@@ -5,19 +5,20 @@ use domain::Digest;
 use super::undo::run_rules;
 use super::*;
 use crate::apply::tests::backfill::numbered_digest;
+use crate::apply::tests::events::last_events;
 use crate::apply::tests::gates::{set_gate, set_signer};
 use crate::outcome::{InvalidCommand, Refusal};
 use crate::rows::TrashAction::{Delete, Purge, Restore};
 use crate::rows::{Gate, Quota, Retention};
 
-const PARTS: u32 = 520;
+pub(in crate::apply::tests) const PARTS: u32 = 520;
 const ALL: usize = PARTS as usize + 1;
 
-fn part(number: u32) -> PutManifest {
+pub(in crate::apply::tests) fn part(number: u32) -> PutManifest {
     PutManifest { digest: numbered_digest(number), ..put("r", 100, &[1], &[]) }
 }
 
-fn index_of(number: u8, parts: impl Iterator<Item = u32>, name: &str) -> PutManifest {
+pub(in crate::apply::tests) fn index_of(number: u8, parts: impl Iterator<Item = u32>, name: &str) -> PutManifest {
     let child = |digest| ManifestChild { digest, size: 10, exempt: false, may_be_manifest: true };
     PutManifest { children: parts.map(numbered_digest).map(child).collect(), ..put("r", number, &[], &[name]) }
 }
@@ -48,7 +49,12 @@ impl Fixture {
     /// The number of manifests that a client can pull.
     fn visible_manifests(&self) -> usize {
         let view = self.view();
-        self.stored_manifests().iter().filter(|digest| !view.is_hidden_part(&repo("r"), digest).unwrap()).count()
+        let hidden = view.hidden_parts(&repo("r")).unwrap();
+        let is_visible = |digest: &&Digest| {
+            assert_eq!(view.is_hidden_part(&repo("r"), digest).unwrap(), hidden.contains(*digest));
+            !hidden.contains(*digest)
+        };
+        self.stored_manifests().iter().filter(is_visible).count()
     }
 
     fn step(&mut self) {
@@ -85,6 +91,20 @@ fn large_image_moves_in_steps_and_clients_see_all_of_it_or_nothing() {
     let report = fixture.view().trash_job(&repo("r"), started).unwrap().unwrap().report;
     assert_eq!((report.manifests, report.tags.count, report.skipped.count), (ALL as u64, 1, 0));
     assert!(fixture.listed_trash().is_empty());
+}
+
+#[test]
+#[ignore = "runs by area"]
+fn restored_parts_are_announced_when_they_can_be_pulled() {
+    let mut fixture = trashed_image();
+    fixture.trash_report(image(Restore, "v1"));
+    let mut announced = Vec::new();
+    for _ in 0..4 {
+        fixture.step();
+        let pushed = domain::event::Kind::ManifestPushed.name();
+        announced.push(last_events(&fixture).iter().filter(|event| event.starts_with(pushed)).count());
+    }
+    assert_eq!(announced, [0, 0, 0, ALL]);
 }
 
 #[test]
