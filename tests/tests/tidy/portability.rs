@@ -22,8 +22,6 @@ const LINUX_ONLY: &[&str] = &[
     "Errno::UCLEAN",
     "prlimit",
     "thread_priority",
-    "memfd_create",
-    "sendfile",
     "netlink::",
     "tcp_congestion",
     "tcp_notsent_lowat",

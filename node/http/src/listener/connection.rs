@@ -54,9 +54,6 @@ const PING_INTERVAL: Duration = Duration::from_mins(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum frame size advertised to clients. Large frames reduce the per-frame overhead.
 const FRAME_BYTES_MAX: u32 = 256 * 1024;
-/// Lets a piece of a blob leave in one write. rustls's default of 64 KiB takes four, each of which exceeds the largest
-/// TCP segment by the records' overhead. The 256 connections that get this limit can hold 64 MiB.
-const ENCRYPTED_BYTES_MAX: usize = 256 * 1024;
 
 /// A listener's settings and routes, cloned for each connection.
 #[derive(Clone)]
@@ -95,18 +92,14 @@ impl ConnectionHandler {
         let buffer = ReceiveBuffer::new(self.uploads.clone());
         let socket =
             ClientSocket::new(stream, stall_max, buffer, connection.backpressure.clone(), connection.flow.clone());
-        let is_crowded = self.scheduler.is_crowded();
-        socket.limit_unsent_bytes(is_crowded);
+        socket.limit_unsent_bytes(self.scheduler.is_crowded());
         let Some(tls) = self.tls.take() else { return Box::pin(self.http1(socket, &connection)).await };
         let mut handshake = Box::pin(async {
             let is_plain = socket.peek().await?.is_some_and(|first| first != TLS_HANDSHAKE_BYTE);
             if is_plain {
                 return Ok::<_, std::io::Error>(Err(socket));
             }
-            let (mut stream, protocol) = tls.accept(socket).await?;
-            if !is_crowded {
-                stream.get_mut().1.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX));
-            }
+            let (stream, protocol) = tls.accept(socket).await?;
             Ok(Ok((Box::new(stream), protocol)))
         });
         let result = tokio::select! {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use blobs::FileRange;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
@@ -72,30 +71,6 @@ impl ClientSocket {
     pub(super) async fn peek(&self) -> io::Result<Option<u8>> {
         let mut next = [0];
         Ok((self.stream.peek(&mut next).await? == 1).then_some(next[0]))
-    }
-
-    /// Sends a piece of a popular chunk without copying it. The pieces before it, such as the headers, go first.
-    fn poll_write_pieces(&mut self, cx: &mut Context<'_>, mut pieces: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let found = pieces.iter().enumerate().find_map(|(position, piece)| Some((position, FileRange::find(piece)?)));
-        if let Some((position, range)) = found {
-            if pieces[..position].iter().any(|piece| !piece.is_empty()) {
-                pieces = &pieces[..position];
-            } else if let Some(bytes) = ready!(self.poll_send_file(cx, &range)) {
-                return Poll::Ready(Ok(bytes));
-            }
-        }
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
-    }
-
-    /// `None` if it failed. An ordinary write then either works, or reports that the connection is broken.
-    fn poll_send_file(&self, cx: &mut Context<'_>, range: &FileRange) -> Poll<Option<usize>> {
-        while ready!(self.stream.poll_write_ready(cx)).is_ok() {
-            match self.stream.try_io(Interest::WRITABLE, || range.send_to(&self.stream)) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                sent => return Poll::Ready(sent.ok().filter(|bytes| *bytes > 0)),
-            }
-        }
-        Poll::Ready(None)
     }
 
     /// tokio only knows that the last write succeeded, so this asks the kernel.
@@ -163,7 +138,7 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = self.poll_write_pieces(cx, pieces);
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
         self.record_write(cx, written)
     }
 

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use http::{Method, StatusCode};
-use test_support::skip::skip_if_portable;
 use tests::binaries;
 use tests::client::{HttpRequest, Payload};
 use tests::cluster::{Cluster, Options, Region, WAIT_TIMEOUT};
@@ -136,43 +135,6 @@ async fn corrupt_multi_chunk_blob_is_repaired_and_never_served() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_single_chunk_blob_is_repaired_and_never_served() {
     check_all_corruptions(50_000).await;
-}
-
-/// Whether the node has a file in memory, from which it sends a popular chunk.
-fn has_file_in_memory(region: &Region) -> bool {
-    let descriptors = fs::read_dir(format!("/proc/{}/fd", region.process().id())).into_iter().flatten().flatten();
-    let mut targets = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
-    targets.any(|target| target.to_string_lossy().starts_with("/memfd:longshore"))
-}
-
-/// A socket refers to the pages that `sendfile` gave it, so those must not be the pages of the blob's file.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs by area"]
-async fn popular_blob_arrives_intact_although_its_file_is_overwritten_during_the_pull() {
-    if skip_if_portable("the fallback has no files in memory") {
-        return;
-    }
-    let allowed = vec!["copies_missing", "copy_lost", "quarantine_trimmed"];
-    let cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
-    let content = Content::new(scale::seed("popular"), 2 * PIECE_BYTES + 4321);
-    let registry = cluster.at(0);
-    registry.push_blob("team/app", &Blob::Generated(content.clone())).await.expect("the blob is accepted");
-    cluster.await_empty_backlog(WAIT_TIMEOUT).await;
-    wait::until("the blob to be sent without a copy", WAIT_TIMEOUT, || async {
-        registry.pull_blob("team/app", content.digest(), content.len()).await.expect("the right bytes");
-        if has_file_in_memory(&cluster.regions[0]) { Ok(()) } else { Err("it is still copied".to_owned()) }
-    })
-    .await;
-
-    let request = HttpRequest::new(Method::GET, format!("/v2/team/app/blobs/{}", content.digest()));
-    let mut response = registry.open(request).await.expect("a response");
-    let mut received = response.next().await.expect("a body").expect("its first bytes").to_vec();
-    let path = replica_path(&cluster.regions[0], content.digest()).expect("the region holds the blob");
-    let file = fs::File::options().write(true).open(path).expect("the copy can be opened");
-    file.write_all_at(&vec![0; content.len() as usize], 0).expect("the copy can be written");
-    received.extend_from_slice(&response.read_all().await.expect("the rest of the body").body);
-    assert_eq!(sha256(&received), content.digest());
-    cluster.finish().await;
 }
 
 fn cli(arguments: &[&str]) -> String {

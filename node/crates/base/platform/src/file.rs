@@ -89,15 +89,6 @@ pub fn create_unnamed(directory: &Path, name: &str) -> io::Result<File> {
     fs::remove_file(path).map(|()| file)
 }
 
-/// Creates a file without a name that is on no disk. The fallback fails.
-pub fn create_in_memory() -> io::Result<File> {
-    #[cfg(target_os = "linux")]
-    if crate::uses_linux_calls() {
-        return Ok(rustix::fs::memfd_create("longshore", rustix::fs::MemfdFlags::CLOEXEC)?.into());
-    }
-    Err(ErrorKind::Unsupported.into())
-}
-
 /// Whether the medium failed or the file system is corrupt: `EIO`, `EBADMSG`, and on Linux `EUCLEAN`.
 pub fn is_unreadable(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);

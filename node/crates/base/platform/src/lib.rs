@@ -4,7 +4,7 @@
 //! file      the page cache, holes, unnamed files, and disk errors
 //! memory    the memory limit of the machine and its cgroups
 //! process   /proc, scheduling, and the limits of a process
-//! socket    TCP options and statistics, and sending files
+//! socket    TCP options and statistics
 //! ```
 //!
 //! Syncs are not here. Use `File::sync_all` and `File::sync_data`, which are `F_FULLFSYNC` on macOS. There, `fsync` and

@@ -1,8 +1,6 @@
-//! Sets TCP options, sends files, and opens the source of TCP statistics.
+//! Sets TCP options, and opens the source of TCP statistics.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 
 use socket2::SockRef;
@@ -22,16 +20,6 @@ pub fn set_congestion_control(socket: &impl AsFd, name: &str) -> io::Result<()> 
     #[cfg(target_os = "linux")]
     if crate::uses_linux_calls() {
         return Ok(rustix::net::sockopt::set_tcp_congestion(socket, name)?);
-    }
-    Err(ErrorKind::Unsupported.into())
-}
-
-/// Sends the start of a range of a file without copying it, and returns the number of bytes. The socket refers to the
-/// file's pages until they are delivered, so the range must never change afterwards. The fallback fails.
-pub fn send_file(socket: &impl AsFd, file: &File, range: Range<usize>) -> io::Result<usize> {
-    #[cfg(target_os = "linux")]
-    if crate::uses_linux_calls() {
-        return Ok(rustix::fs::sendfile(socket, file, Some(&mut (range.start as u64)), range.len())?);
     }
     Err(ErrorKind::Unsupported.into())
 }

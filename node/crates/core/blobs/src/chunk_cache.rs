@@ -19,7 +19,6 @@ use runtime::clock::{self, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::buffers::with_permit;
-use crate::zero_copy::{self, Budget};
 
 /// The least that an entry is charged, which limits the number of entries.
 const ENTRY_BYTES_MIN: usize = 32 * 1024;
@@ -63,8 +62,6 @@ pub(crate) struct ChunkCache {
     bytes_max: usize,
     /// One permit per byte.
     free: Arc<Semaphore>,
-    /// The files from which chunks are sent count towards the cache's size too.
-    zero_copy: Budget,
     state: Mutex<State>,
 }
 
@@ -80,13 +77,9 @@ fn memory_use(length: usize) -> usize {
 }
 
 impl ChunkCache {
-    /// `files_max` limits the descriptors of [`crate::zero_copy`].
-    pub(crate) fn new(bytes_max: usize, files_max: usize) -> ChunkCache {
+    pub(crate) fn new(bytes_max: usize) -> ChunkCache {
         let bytes_max = bytes_max.min(Semaphore::MAX_PERMITS);
-        let free = Arc::new(Semaphore::new(bytes_max));
-        let files = Arc::new(Semaphore::new(files_max.min(Semaphore::MAX_PERMITS)));
-        let zero_copy = Budget { bytes: Arc::clone(&free), files };
-        ChunkCache { bytes_max, free, zero_copy, state: Mutex::default() }
+        ChunkCache { bytes_max, free: Arc::new(Semaphore::new(bytes_max)), state: Mutex::default() }
     }
 
     pub(crate) fn get(&self, copy: ReplicaId, index: u64) -> Option<Bytes> {
@@ -143,7 +136,7 @@ impl ChunkCache {
         bytes: impl FnOnce() -> Bytes,
     ) -> Option<Bytes> {
         let permit = Arc::new(self.evict_for(length)?);
-        let bytes = zero_copy::register(bytes(), &self.zero_copy);
+        let bytes = bytes();
         let mut state = self.state.lock();
         state.uses += 1;
         let chunk = CachedChunk { bytes, permit, expires_at: clock::now() + TTL, last_use: state.uses };
@@ -185,7 +178,7 @@ mod tests {
 
     #[test]
     fn second_read_within_the_capacity_admits_a_chunk() {
-        let cache = ChunkCache::new(4 * LENGTH, 0);
+        let cache = ChunkCache::new(4 * LENGTH);
         assert_eq!([0, 0].map(|index| cache.record_read(COPY, index, LENGTH)), [false, true]);
         assert_eq!([1, 1].map(|index| cache.record_read(COPY, index, 2 * LENGTH)), [false; 2], "too large to cache");
         // Four other chunks are read in between, so chunk 2 would already have been evicted.
@@ -194,7 +187,7 @@ mod tests {
 
     #[test]
     fn least_recently_used_chunk_is_evicted() {
-        let cache = ChunkCache::new(4 * LENGTH, 0);
+        let cache = ChunkCache::new(4 * LENGTH);
         assert!((0..4).all(|index| insert(&cache, index).is_some()));
         assert!(cache.get(COPY, 0).is_some() && cache.get(ReplicaId([2; 16]), 0).is_none());
         assert!(insert(&cache, 4).is_some());
@@ -205,7 +198,7 @@ mod tests {
 
     #[test]
     fn chunks_that_readers_hold_count_until_they_are_dropped() {
-        let cache = ChunkCache::new(4 * LENGTH, 0);
+        let cache = ChunkCache::new(4 * LENGTH);
         let mut held: Vec<Bytes> = (0..4).map(|index| insert(&cache, index).unwrap().slice(..1)).collect();
         assert!(insert(&cache, 4).is_none() && cache.get(COPY, 0).is_some());
         expire_all(&cache);
@@ -217,7 +210,7 @@ mod tests {
 
     #[test]
     fn size_of_zero_disables_the_cache() {
-        let cache = ChunkCache::new(0, 0);
+        let cache = ChunkCache::new(0);
         assert_eq!([0, 0].map(|index| cache.record_read(COPY, index, 1)), [false; 2]);
         assert!(insert(&cache, 0).is_none() && cache.get(COPY, 0).is_none());
     }

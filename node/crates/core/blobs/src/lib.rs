@@ -18,7 +18,7 @@
 //! pipeline, writeback               ordered blocking jobs; incremental syncs of large files
 //! bucket                            the backend for S3, Google Cloud Storage and Azure
 //! disk, hash, chunk_cache           local files and free space; hashing; recently read chunks
-//! fair_semaphore, zero_copy         queues in which tenants take turns; sending cached chunks without a copy
+//! fair_semaphore                    queues in which tenants take turns
 //! buffers, model                    buffer pools; shared types and errors
 //! ```
 
@@ -43,7 +43,6 @@ mod store;
 mod transfer;
 mod upload;
 mod writeback;
-mod zero_copy;
 
 pub use bucket::{
     BucketConfig, BucketFolder, BucketReader, BucketReport, Capability, FolderEntry, FolderUpload, check_bucket,
@@ -56,4 +55,3 @@ pub use handle::watermark::{clear_watermark, find_bucket_user, newest_incarnatio
 pub use hash::{ChunkHashes, chunk_count, chunk_hash, proof_bytes, prove_slice};
 pub use migration::{Cutover, MigrationProgress, MigrationReport, StorageLocation, move_store};
 pub use store::{Config, OpenError};
-pub use zero_copy::FileRange;

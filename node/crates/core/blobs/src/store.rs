@@ -202,7 +202,7 @@ impl Store {
             bucket,
             layout,
             hash_cache: ChunkHashCache::default(),
-            chunk_cache: Arc::new(ChunkCache::new(config.chunk_cache_bytes_max, config.read_files_max / 4)),
+            chunk_cache: Arc::new(ChunkCache::new(config.chunk_cache_bytes_max)),
             checksums: Arc::default(),
             read_descriptors: Arc::new(Semaphore::new(config.read_files_max.min(Semaphore::MAX_PERMITS))),
             spilled_bytes: Arc::default(),
