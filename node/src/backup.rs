@@ -53,7 +53,7 @@ impl Host for Node {
     }
 
     fn is_serving_clients(&self) -> bool {
-        self.limits.usage().into_iter().any(|(pool, (taken, _))| matches!(pool, "pulls" | "pushes") && taken > 0)
+        self.limits.is_serving_clients()
     }
 
     fn check_location(&self) -> Result<(), String> {

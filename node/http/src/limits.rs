@@ -70,6 +70,11 @@ impl Limits {
         self.0.connections.evict_all_idle();
     }
 
+    /// True if a pull or a push is running, or has just begun.
+    pub fn is_serving_clients(&self) -> bool {
+        self.0.pools.is_serving_clients()
+    }
+
     /// Permits in use and capacity, by pool.
     pub fn usage(&self) -> Vec<(&'static str, (usize, usize))> {
         let others = [("connections", self.0.connections.usage()), ("unauthenticated", self.0.unauthenticated.usage())];

@@ -12,6 +12,7 @@ use std::time::Duration;
 use domain::fair_share::Client;
 use http::{Method, header};
 use parking_lot::{Mutex, MutexGuard};
+use runtime::clock::{self, Instant};
 use tokio::sync::oneshot;
 
 use super::SLOW_REQUEST_THRESHOLD;
@@ -25,6 +26,8 @@ pub(super) use upload_queue::{PushPermit, UploadQueue};
 
 /// The descriptors that an upload can need beside its socket: its data, its record, and a directory being synced.
 const FILES_PER_PUSH: u64 = 3;
+/// Short requests are in flight for only a part of the time, so the node counts as busy for this long after each.
+const BUSY_TIME: Duration = Duration::from_secs(1);
 /// The pools' names in metrics, in the order of [`Pool`].
 const NAMES: [&str; 6] = ["pulls", "pushes", "waiters", "events", "anonymous_events", "queue"];
 
@@ -66,6 +69,8 @@ struct State {
     active: Shares,
     /// The requests that wait for a pull permit, and for a push permit. Bounded by [`Pool::Queue`].
     queues: [FairQueue<QueuedRequest>; QUEUED_POOLS.len()],
+    /// When the last pull or push got its permit.
+    last_admission: Option<Instant>,
 }
 
 /// The pools that have a queue, in the order of [`Pool`].
@@ -191,6 +196,9 @@ impl Pools {
             if pool != Pool::Queue {
                 state.active.take(holder);
             }
+            if QUEUED_POOLS.contains(&pool) {
+                state.last_admission = Some(clock::now());
+            }
             let (pools, holder) = (self.clone(), holder.clone());
             Arc::new(RequestPermit { pools, holder, original_pool: pool, current_pool: Mutex::new(pool) })
         })
@@ -217,6 +225,12 @@ impl Pools {
         for (sender, permit) in admitted {
             drop(sender.send(permit));
         }
+    }
+
+    pub(super) fn is_serving_clients(&self) -> bool {
+        let state = self.state.lock();
+        QUEUED_POOLS.iter().any(|pool| state.shares[*pool as usize].taken() > 0)
+            || state.last_admission.is_some_and(|time| clock::now() < time + BUSY_TIME)
     }
 
     /// Permits in use and capacity, by pool.

@@ -33,6 +33,20 @@ async fn outcomes(pools: &Arc<Pools>, requests: &[(&str, Priority)]) -> Vec<Resu
 
 const NEW: (&str, Priority) = ("ada", Priority::New);
 
+#[tokio::test(start_paused = true)]
+async fn node_stays_busy_between_short_requests() {
+    let pools = pools(Settings::default());
+    let _feed = pools.try_acquire(Pool::Events, account("site")).expect("free");
+    assert!(!pools.is_serving_clients());
+    drop(pools.try_acquire(Pool::Pulls, account("ada")));
+    assert!(pools.is_serving_clients());
+    tokio::time::sleep(BUSY_TIME).await;
+    assert!(!pools.is_serving_clients());
+    let _push = pools.try_acquire(Pool::Pushes, account("ada")).expect("free");
+    tokio::time::sleep(BUSY_TIME).await;
+    assert!(pools.is_serving_clients());
+}
+
 #[test]
 fn waiter_releases_its_original_permit() {
     let pools = pools(Settings { pulls_max: 2, pushes_max: 1, waiters_max: 1, ..Settings::default() });

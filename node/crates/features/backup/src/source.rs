@@ -15,8 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory for the parts that are being sent or checked.
 const MEMORY_KIB_MAX: u32 = 64 * 1024;
-/// Bytes per second while the node serves clients. That is still 2.9 TB a day.
-const BUSY_RATE: u64 = 32 * 1024 * 1024;
+/// Bytes per second while the node serves clients. That takes about a twentieth of the core, and is 360 GB a day.
+const BUSY_RATE_PER_CORE: u64 = 4 * 1024 * 1024;
 /// A request costs about as much as this many bytes.
 const REQUEST_COST_BYTES: u64 = 256 * 1024;
 
@@ -97,11 +97,17 @@ impl Source for Registry {
 pub(crate) struct Throttle {
     memory: Arc<Semaphore>,
     limiter: BandwidthLimiter,
+    busy_rate: u64,
 }
 
 impl Default for Throttle {
     fn default() -> Self {
-        Throttle { memory: Arc::new(Semaphore::new(MEMORY_KIB_MAX as usize)), limiter: BandwidthLimiter::default() }
+        let cores = std::thread::available_parallelism().map_or(2, usize::from);
+        Throttle {
+            memory: Arc::new(Semaphore::new(MEMORY_KIB_MAX as usize)),
+            limiter: BandwidthLimiter::default(),
+            busy_rate: BUSY_RATE_PER_CORE * cores as u64,
+        }
     }
 }
 
@@ -111,7 +117,7 @@ impl Throttle {
         let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX).min(MEMORY_KIB_MAX);
         let permit = Arc::clone(&self.memory).acquire_many_owned(kib).await.expect("the semaphore is never closed");
         if is_busy() {
-            let period = self.limiter.reserve(bytes.max(REQUEST_COST_BYTES), BUSY_RATE, Duration::ZERO);
+            let period = self.limiter.reserve(bytes.max(REQUEST_COST_BYTES), self.busy_rate, Duration::ZERO);
             tokio::time::sleep_until(period.start).await;
         }
         permit

@@ -35,6 +35,7 @@ const LOADS: [(&str, &str); 2] = [
     ("Pulls of 1 MiB", "pull --size 1MiB --count 10000000 --connections 4"),
 ];
 const LOAD_TIME: Duration = Duration::from_secs(3);
+const WARM_UP_TIME: Duration = Duration::from_secs(2);
 const BACKUP_TIMEOUT: Duration = Duration::from_hours(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Long enough for one backup to be counted before the next begins.
@@ -176,6 +177,8 @@ async fn load_during_backup(options: &Options, cluster: &mut Cluster, arguments:
     let mut rates = Vec::new();
     for is_paused in [true, false, true] {
         store.server.set_paused(is_paused);
+        // The parts that waited for the store go out in one burst.
+        load::run_for(options.scaled(WARM_UP_TIME), &target, arguments).await?;
         let samples = load::run_for(options.scaled(LOAD_TIME), &target, arguments).await?;
         rates.push(samples.first().ok_or("`cluster-cli bench` printed no result")?.per_second);
     }
