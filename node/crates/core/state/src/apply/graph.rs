@@ -1,5 +1,7 @@
 //! Reads the manifests and tags of one repository, live or trashed, and the references between them.
 
+use std::collections::BTreeSet;
+
 use domain::reference::is_referrers_list;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
@@ -11,7 +13,7 @@ use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, parse_key};
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};
-use crate::table::trash::{self, EntryRow, Index, Item, TrashedManifest};
+use crate::table::trash::{self, EntryRow, ImageJob, Index, Item, TrashedManifest, image_job_key};
 use crate::table::undo::{UndoRow, undo_key};
 
 /// The most tags, parents or referrers that are read for one manifest. Like the other limits of the trash, it is part
@@ -86,6 +88,32 @@ impl<S: ReadState> Graph<'_, S> {
     pub(crate) fn last_push(&self, digest: &Digest, row: &Manifest) -> Result<Revision, Error> {
         let renewal: Option<RenewalRow> = self.state.row(&space::manifest_renewal(self.repository, digest))?;
         Ok(renewal.map_or(row.revision, |renewal| renewal.pushed))
+    }
+
+    /// True for a stored manifest that clients must not see, because it is a part of an image that is absent.
+    pub(crate) fn is_hidden_part(&self, digest: &Digest) -> Result<bool, Error> {
+        let Some(job) = self.state.row::<ImageJob>(&image_job_key(self.repository))? else { return Ok(false) };
+        Ok(job.parts.contains(digest) && !self.is_pushed_since(digest, job.started)?)
+    }
+
+    /// All digests for which [`Graph::is_hidden_part`] is true.
+    pub(crate) fn hidden_parts(&self) -> Result<BTreeSet<Digest>, Error> {
+        let mut hidden = BTreeSet::new();
+        let Some(job) = self.state.row::<ImageJob>(&image_job_key(self.repository))? else { return Ok(hidden) };
+        for digest in job.parts {
+            if !self.is_pushed_since(&digest, job.started)? {
+                hidden.insert(digest);
+            }
+        }
+        Ok(hidden)
+    }
+
+    /// A push of an index counts for its children too.
+    pub(super) fn is_pushed_since(&self, digest: &Digest, revision: Revision) -> Result<bool, Error> {
+        Ok(match self.state.manifest(self.repository, digest)? {
+            Some(row) => self.last_push(digest, &row)? > revision,
+            None => self.entry(&Item::manifest(digest))?.is_some_and(|entry| entry.pushed > revision),
+        })
     }
 
     /// Trashed parents or referrers of a manifest.

@@ -6,7 +6,7 @@
 //!   placement and decommissioning, but not for pulls or mounts. For quotas, see [`super::team_trash`].
 
 mod entries;
-pub(crate) mod image_jobs;
+mod image_jobs;
 pub(crate) mod jobs;
 pub(crate) mod permanent;
 mod removal;

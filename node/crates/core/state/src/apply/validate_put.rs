@@ -14,7 +14,6 @@ use domain::{Digest, MemberId, Tag};
 use super::attached_tags::companion_subject;
 use super::graph::Graph;
 use super::immutability::Immutability;
-use super::trash::image_jobs::is_hidden_part;
 use super::{ApplyError, check_limit, quota, require};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
@@ -178,8 +177,8 @@ fn resolve_children(
     for (digest, (declared, exempt, may_be_manifest)) in descriptors {
         let mut row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
         // A job may already have removed some children of a hidden index.
-        if row.as_ref().is_some_and(is_index) && is_hidden_part(&Graph { state, repository: &put.repository }, &digest)?
-        {
+        let graph = Graph { state, repository: &put.repository };
+        if row.as_ref().is_some_and(is_index) && graph.is_hidden_part(&digest)? {
             row = None;
         }
         let manifest = row.is_some();

@@ -9,7 +9,6 @@ use super::{Error, View};
 use crate::apply::attached_tags::companion_subject;
 use crate::apply::deployments::Deployments;
 use crate::apply::graph::Graph;
-use crate::apply::trash::image_jobs::{hidden_parts, is_hidden_part};
 use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::selection::is_separate_attachment;
 use crate::apply::trash::{KeepReason, expired_items, jobs, keep_reason};
@@ -291,12 +290,12 @@ impl View {
 
     /// True if clients must not see a stored manifest, because its image is being deleted or restored in steps.
     pub fn is_hidden_part(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(is_hidden_part(&Graph { state: &self.rows, repository }, digest)?)
+        Ok(Graph { state: &self.rows, repository }.is_hidden_part(digest)?)
     }
 
     /// Like [`View::is_hidden_part`], for callers that look at many manifests.
     pub fn hidden_parts(&self, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
-        Ok(hidden_parts(&Graph { state: &self.rows, repository })?)
+        Ok(Graph { state: &self.rows, repository }.hidden_parts()?)
     }
 
     pub fn running_trash_job(&self, repository: &RepositoryName) -> Result<Option<TrashJob>, Error> {

@@ -9,7 +9,6 @@ use domain::media_type::{DOCKER_LIST, OCI_INDEX};
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::graph::Graph;
-use crate::apply::trash::image_jobs::is_hidden_part;
 use crate::command::PutManifest;
 use crate::rows::SignatureFact;
 use crate::table::content::BodyRow;
@@ -185,7 +184,7 @@ impl<'a, S: ReadState> Images<'a, S> {
 
     pub(super) fn is_attached(&self, signature: &Digest, image: &Digest) -> Result<bool, Error> {
         let graph = Graph { state: self.state, repository: self.repository };
-        if self.restoring.is_none() && is_hidden_part(&graph, signature)? {
+        if self.restoring.is_none() && graph.is_hidden_part(signature)? {
             return Ok(false);
         }
         if self.state.contains_key(&space::referrer(self.repository, image, signature))? {

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use domain::{Digest, RepositoryName, Revision};
+use domain::{Digest, RepositoryName};
 
 use super::jobs::STEP_COST;
 use super::removal::RemovalPlan;
@@ -19,37 +19,11 @@ use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::rows::{TrashAction, TrashReport};
 use crate::table::Error;
 use crate::table::read::ReadState;
-use crate::table::trash::{ImageJob, Item, TrashJob, image_job_key, job_key};
+use crate::table::trash::{ImageJob, TrashJob, image_job_key, job_key};
 
 /// An image needs a job if it exceeds both limits. They are part of the format level.
 const COMMAND_COST_MAX: usize = 1_000;
 const COMMAND_MANIFESTS_MAX: u64 = 8;
-
-/// True for a stored manifest that clients must not see, because it is a part of an image that is absent.
-pub(crate) fn is_hidden_part(graph: &Graph<'_, impl ReadState>, digest: &Digest) -> Result<bool, Error> {
-    let Some(job) = graph.state.row::<ImageJob>(&image_job_key(graph.repository))? else { return Ok(false) };
-    Ok(job.parts.contains(digest) && !is_pushed_since(graph, digest, job.started)?)
-}
-
-/// All digests for which [`is_hidden_part`] is true.
-pub(crate) fn hidden_parts(graph: &Graph<'_, impl ReadState>) -> Result<BTreeSet<Digest>, Error> {
-    let mut hidden = BTreeSet::new();
-    let Some(job) = graph.state.row::<ImageJob>(&image_job_key(graph.repository))? else { return Ok(hidden) };
-    for digest in job.parts {
-        if !is_pushed_since(graph, &digest, job.started)? {
-            hidden.insert(digest);
-        }
-    }
-    Ok(hidden)
-}
-
-/// A push of an index counts for its children too.
-fn is_pushed_since(graph: &Graph<'_, impl ReadState>, digest: &Digest, revision: Revision) -> Result<bool, Error> {
-    Ok(match graph.state.manifest(graph.repository, digest)? {
-        Some(row) => graph.last_push(digest, &row)? > revision,
-        None => graph.entry(&Item::manifest(digest))?.is_some_and(|entry| entry.pushed > revision),
-    })
-}
 
 /// Takes the parts of one step from the end of the list, and returns those that still need it, in the list's order.
 fn take_step(graph: &Graph<'_, impl ReadState>, job: &mut ImageJob, action: TrashAction) -> Result<Vec<Digest>, Error> {
@@ -67,7 +41,7 @@ fn take_step(graph: &Graph<'_, impl ReadState>, job: &mut ImageJob, action: Tras
         let is_due = if action == TrashAction::Restore {
             graph.is_trashed(digest)?
         } else {
-            !is_pushed_since(graph, digest, job.started)? && graph.state.tags_of(graph.repository, digest)?.is_empty()
+            !graph.is_pushed_since(digest, job.started)? && graph.state.tags_of(graph.repository, digest)?.is_empty()
         };
         parts.extend(is_due.then_some(*digest));
     }
