@@ -101,6 +101,7 @@ async fn warm_fetches_the_children_of_an_index_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn promotion_from_a_cache_fetches_the_children_of_an_index_together() {
     let fixture = Fixture::start().await;
     let children = images();
@@ -120,6 +121,7 @@ async fn promotion_from_a_cache_fetches_the_children_of_an_index_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn mirror_reads_the_remaining_indexes_together_and_keeps_their_children() {
     let fixture = Fixture::start().await;
     let target = SourceRegistry::in_memory().await;
@@ -174,6 +176,7 @@ async fn mirror_sends_the_children_of_an_index_together_and_then_the_index() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn mirrored_tags_of_many_repositories_share_their_log_entries() {
     let fixture = Fixture::start().await;
     let target = SourceRegistry::in_memory().await;
@@ -198,6 +201,7 @@ async fn mirrored_tags_of_many_repositories_share_their_log_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn mirror_sync_asks_once_for_each_tag_and_blob_and_finds_a_lost_one() {
     let fixture = Fixture::start().await;
     let target = SourceRegistry::in_memory().await;

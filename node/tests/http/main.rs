@@ -56,6 +56,7 @@ async fn run_conformance_cases(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs by area"]
 async fn single_region_conforms() {
     let cluster = TestCluster::start(1).await;
     run_conformance_cases(&cluster).await;
@@ -86,6 +87,7 @@ async fn retried_final_put_does_not_wait_for_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs by area"]
 async fn uploads_start_during_failover() {
     let options = ClusterOptions { failover_wait_ms_max: Some(u64::from(u32::MAX)), ..ClusterOptions::default() };
     let cluster = TestCluster::start_with_options(3, options).await;

@@ -235,6 +235,7 @@ async fn answers(caller: &Api, requests: &[HttpRequest]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn answers_do_not_change_with_the_data_of_other_tenants() {
     let fixture = Fixture::start().await;
     fixture.operator.call(200, "PUT /policies/_", json!({ "quota": { "tags": 1000 } })).await;

@@ -147,6 +147,7 @@ async fn push_large_image(api: &Api) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs by area"]
 async fn large_image_is_deleted_and_restored_in_several_entries_but_never_seen_in_part() {
     let fixture = Fixture::start().await;
     let api = &fixture.operator;

@@ -58,6 +58,7 @@ async fn check_follow(operator: &Operator, put_v5: impl Future<Output = ()>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn feed_resumes_in_any_region_and_respects_permissions() {
     const MOVES: &str = "/v2/_events?kind=tag-moved";
     let cluster = Cluster::start(2, Options { login: true, ..Options::default() }).await;

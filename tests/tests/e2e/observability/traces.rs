@@ -69,6 +69,7 @@ async fn durability_wait_links_to_traced_uploads() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn push_at_follower_is_one_connected_trace() {
     let collector = Collector::start(GRPC, "http").await;
     // Without a lease, the follower's read also reaches the leader.

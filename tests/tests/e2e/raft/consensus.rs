@@ -140,6 +140,7 @@ async fn check_delete_durability(cluster: &Cluster, [leader, other]: [usize; 2],
 
 /// Any region accepts a transfer request, and success means that the transfer is complete.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn follower_forwards_leadership_transfer() {
     let cluster = Cluster::start(3, Options::default()).await;
     let leader = cluster.leader().await;

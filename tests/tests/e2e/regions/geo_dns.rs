@@ -395,6 +395,7 @@ async fn check_reports_problems_and_export_lists_healthy_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn commands_say_what_changes_in_dns() {
     let cluster = start(Options::default(), |_, _| vec![("dns.round_trips", "false".to_owned())]).await;
     let errors =

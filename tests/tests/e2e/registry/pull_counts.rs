@@ -91,6 +91,7 @@ async fn revalidations_are_checks_and_failures_are_not_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn pulls_wait_for_the_interval_or_a_graceful_shutdown() {
     let mut cluster = start(1, "1h").await;
     pull(&cluster, 0, 100).await;

@@ -20,6 +20,7 @@ fn cli(arguments: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn quota_and_retention_apply_in_every_region() {
     let seed = scale::seed("keeping");
     let cluster = Cluster::start(3, Options::default()).await;

@@ -97,6 +97,7 @@ async fn finished_upload_survives_sigkill_and_is_retryable_anywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn upload_continues_through_other_regions() {
     let seed = scale::seed("upload crashes across");
     let mut cluster = Cluster::start(3, Options::default()).await;

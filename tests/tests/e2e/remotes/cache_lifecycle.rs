@@ -148,6 +148,7 @@ async fn index_is_partial_until_every_platform_is_pulled() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn purge_frees_the_disk_and_the_prefix() {
     let fixture = Fixture::start("").await;
     for _ in 0..2 {

@@ -215,7 +215,7 @@ async fn start_without_certificate() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs in CI"]
+#[ignore = "runs by area"]
 async fn all_regions_serve_uploaded_and_acme_certificates() {
     let cluster = start_without_certificate().await;
     let (operator, uploaded, mut seen) =

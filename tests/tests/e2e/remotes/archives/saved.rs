@@ -131,6 +131,7 @@ async fn manifests_outside_the_index_keep_their_digests() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn cosign_finds_its_signatures_attestations_and_bundles() {
     let site = Site::start().await;
     let [image, signature, attestation] = [1, 2, 3].map(|seed| Image::new(seed, &[900]));

@@ -23,6 +23,7 @@ async fn announce(registry: &Registry, method: &Method, length: u64) -> HttpResp
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn length_above_the_limit_or_the_free_space_is_refused_before_the_body() {
     let cluster = Cluster::start(1, Options::default()).await;
     let disk = rustix::fs::statvfs(cluster.directory()).expect("the file system has a size");

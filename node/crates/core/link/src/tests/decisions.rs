@@ -51,6 +51,7 @@ fn connections_that_raise_no_throughput_take_no_further_ports() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn link_behind_nat_leaves_ports_for_raft() {
     for nat_ports in [28, 58] {
         let mut network = busy(100.0, |network| {

@@ -240,6 +240,7 @@ impl Drop for Fixture {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn completion_is_not_repeated_while_it_may_be_running() {
     for fault in [Fault::SlowCompletion, Fault::CutCompletion, Fault::GatewayTimeout] {
         let fixture = Fixture::start(fault);

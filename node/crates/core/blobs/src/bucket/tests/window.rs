@@ -74,6 +74,7 @@ async fn failed_chunk_is_undone_although_the_bucket_has_its_bytes() {
 }
 
 #[tokio::test]
+#[ignore = "runs by area"]
 async fn upload_survives_a_restart_without_its_first_bytes() {
     if test_support::skip::skip_if_portable("the fallback keeps the first bytes") {
         return;

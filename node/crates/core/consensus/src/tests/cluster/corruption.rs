@@ -272,6 +272,7 @@ async fn diverged_leader_sends_no_snapshot() {
 
 /// Corrupts first the entire file, then everything after the header, including redb's root pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs by area"]
 async fn unreadable_state_is_replaced_before_raft_starts() {
     let root = tempfile::tempdir().unwrap();
     let short = |config: &mut crate::Config| (config.log_entries_kept, config.snapshot_every) = (5, 5);

@@ -65,6 +65,7 @@ fn joining_region_has_no_backlog() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn cursor_advances_by_page_with_exact_counters() {
     let mut fixture = backfilling_fixture(1500);
     let progress = member(&fixture);

@@ -146,6 +146,7 @@ fn last_replica_aborts_decommission_at_level_2() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn step_size_is_capped() {
     let mut fixture = Fixture::three_regions();
     let blobs = 1_200;

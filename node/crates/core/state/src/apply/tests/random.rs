@@ -163,6 +163,7 @@ fn copy_rows(from: &Database, mut to: Builder) -> Database {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn random_log_replays_to_identical_state() {
     let seed = seed();
     let (fixture, log) = run(seed, false);

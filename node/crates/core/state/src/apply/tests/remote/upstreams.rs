@@ -103,6 +103,7 @@ fn removed_upstream_can_return_until_something_is_pushed() {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn purge_empties_the_prefix_in_bounded_steps() {
     let mut fixture = with_cache();
     fixture.store_as(None, put("hub-2", 100, &[1], &["v1"])).unwrap();

@@ -208,6 +208,7 @@ fn step(fixture: &mut Fixture, [action, image, document, dice, ..]: [u8; 32]) {
 }
 
 #[test]
+#[ignore = "runs by area"]
 fn random_changes_refuse_a_served_image_only_a_grace_period_after_its_event() {
     let mut refusals = 0;
     for allow_unscanned in [false, true] {
