@@ -359,6 +359,10 @@ async fn tag_rollback_restores_previous_digest() {
 /// crash-safe.
 async fn check_compaction(cluster: &mut Cluster, seed: u64) {
     let registry = cluster.at(0);
+    // The trash would keep the deleted manifests.
+    let set =
+        cli(&["policy", "set", "team/big", "--trash", "off", "--yes", "--endpoint", &cluster.regions[0].endpoint()]);
+    assert!(set.status.success(), "{}", String::from_utf8_lossy(&set.stderr));
     let manifests: Vec<Manifest> = (0..60).map(|number| Manifest::padded_index(seed + number, 200_000)).collect();
     for manifest in &manifests {
         registry.put_manifest("team/big", &manifest.digest, manifest).await.expect("the manifest is accepted");
