@@ -225,7 +225,8 @@ fn corrupt_manifest_pages(state: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs by area"]
 async fn corrupt_state_during_replay_is_repaired_without_a_restart() {
-    let allowed = vec!["state_rows_corrupt", "diverged_leader_stepping_down"];
+    // The backlog can share a page with the corrupted rows.
+    let allowed = vec!["backlog_unreadable", "state_rows_corrupt", "diverged_leader_stepping_down"];
     let mut cluster = Cluster::start(3, Options { allowed, ..Options::default() }).await;
     let push = async |cluster: &Cluster, region: usize, number: u64| {
         let text = "x".repeat(3000);

@@ -28,6 +28,7 @@ fn disk_failure_options() -> Options {
         "log_purge_failed",
         "log_write_failed",
         "metadata_disk_full",
+        "pull_log_failed",
         "proposal_after_raft_stopped",
         "raft_shutdown_failed",
         "raft_stopped",
