@@ -92,7 +92,7 @@ impl ApplyContext<'_> {
                 plan.manifests = parts;
                 let events_before = self.events.len();
                 self.restore(repository, &plan, TagAge::Reset)?;
-                // Whoever acts on an event must find the manifest, so the last step announces the parts.
+                // A consumer of an event must be able to pull the manifest, so the last step announces the parts.
                 self.events.truncate(events_before);
                 self.hold_all(repository, &plan.manifests, image.hold_ms)?;
             }
